@@ -400,7 +400,8 @@ impl Loans {
         let attach =
             |bridge: Arc<Bridge>| attach(&bridge, id.as_str(), namespace.as_fd(), &wanted.publish);
         let attached = match attach(self.bridge()?) {
-            Err(_) if self.forget_lost_bridge() => attach(self.bridge()?),
+            // Somebody may have removed the bridge.
+            Err(_) if self.bridge()?.restore_links().is_ok() => attach(self.bridge()?),
             attached => attached,
         };
         let attached = attached.map_err(|error| chain(&error))?;
@@ -426,23 +427,17 @@ impl Loans {
             .map_err(|error| format!("cannot write its hosts file: {error}"))
     }
 
-    /// Whether somebody removed the bridge; the next one who needs it makes it anew.
-    fn forget_lost_bridge(&self) -> bool {
-        let mut bridge = self.bridge.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_lost = bridge.as_ref().is_some_and(|bridge| matches!(bridge.is_there(), Ok(false)));
-        if is_lost {
-            warn!("somebody removed the bridge of the containers; it is made anew");
-            *bridge = None;
-        }
-        is_lost
-    }
-
     /// The bridge, if there is one already.
     pub(crate) fn open_bridge(&self) -> Option<Arc<Bridge>> {
         self.bridge.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn bridge(&self) -> Result<Arc<Bridge>, String> {
+        self.bridge_avoiding(Vec::new())
+    }
+
+    /// If the bridge has to be created, its subnet overlaps none of these.
+    pub(crate) fn bridge_avoiding(&self, avoid: Vec<net::Subnet>) -> Result<Arc<Bridge>, String> {
         let mut bridge = self.bridge.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(bridge) = bridge.as_ref() {
             return Ok(Arc::clone(bridge));
@@ -452,7 +447,8 @@ impl Loans {
             .map_err(|error| chain(&error))?
             .bridge()
             .map_err(|error| error.to_string())?;
-        let opened = Bridge::open(&BridgeConfig { tag, home: self.dir.clone(), subnet: None });
+        let opened =
+            Bridge::open(&BridgeConfig { tag, home: self.dir.clone(), subnet: None, avoid });
         let opened = Arc::new(opened.map_err(|error| chain(&error))?);
         *bridge = Some(Arc::clone(&opened));
         Ok(opened)

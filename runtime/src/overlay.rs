@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::container::Network;
 use crate::control::Runtime;
 use crate::launch::{Place, TaskId};
-use crate::net::overlay::{Config, Plan, Session, Status};
+use crate::net::overlay::{Config, Peer, Plan, Session, Status};
 use crate::net::{self, NetworkFacts};
 use crate::supervisor::{ETC, network_namespace};
 use crate::watch::{Shared, blocking};
@@ -43,7 +43,9 @@ impl Shared {
     }
 
     fn apply_overlay(&self, config: &Config, plan: Plan) -> Result<(Status, bool), String> {
-        let (mut slot, bridge) = (self.overlay.session(), self.loans.bridge()?);
+        let members = plan.peers.iter().flat_map(Peer::networks);
+        let avoid = members.chain([config.range]).collect();
+        let (mut slot, bridge) = (self.overlay.session(), self.loans.bridge_avoiding(avoid)?);
         let (mut ingress, own_ports) =
             (self.loans.ingress(), |task: &str| self.loans.own_ports(task));
         let kept = slot.take().filter(|it| it.config() == config);
@@ -77,15 +79,25 @@ impl Shared {
                     .push(format!("task {id} is not connected to the cluster network: {why}"));
             }
         }
+        for id in session.take_uncabled().iter().filter_map(|task| task.parse::<TaskId>().ok()) {
+            // The veth of a container that has ended is gone too.
+            let Ok(namespace) = network_namespace(&self.tasks, &self.host.boot, &id) else {
+                continue;
+            };
+            let is_on_overlay = self.loans.overlay_number(&id).is_some();
+            if let Err(error) = bridge.reconnect(id.as_str(), namespace.as_fd(), is_on_overlay) {
+                let why = crate::order::chain(&error);
+                status.warnings.push(format!("task {id} is not connected to the bridge: {why}"));
+            }
+        }
         Ok((status, session.is_routed()))
     }
 
     /// Ends the daemon. Blocks.
     pub(crate) fn stop_overlay(&self) {
         let mut session = self.overlay.session();
-        *session = None;
         self.loans.ingress().clear();
-        Session::stop(self.caller.path(), self.loans.open_bridge().as_deref());
+        Session::stop(session.take(), self.caller.path(), self.loans.open_bridge().as_deref());
     }
 
     fn connect_to_port(&self, id: &TaskId, port: u16) -> io::Result<TcpStream> {

@@ -112,7 +112,14 @@ struct Interfaces {
 impl Interfaces {
     fn read() -> Self {
         let text = |path| fs::read_to_string(path).unwrap_or_default();
-        Self::parse(&text("/proc/net/route"), &text("/proc/net/if_inet6"))
+        let mut all = Self::parse(&text("/proc/net/route"), &text("/proc/net/if_inet6"));
+        // A floating address has a label of its own, and may lead to another node at any time.
+        for labelled in if_addrs::get_if_addrs().unwrap_or_default() {
+            if let (IpAddr::V4(ip), true) = (labelled.ip(), is_inner(&labelled.name)) {
+                all.v4.push((labelled.name, ip.to_bits(), u32::MAX));
+            }
+        }
+        all
     }
 
     fn parse(routes: &str, inet6: &str) -> Self {

@@ -1,6 +1,6 @@
 //! Keeps this node's network daemon in step with the replicated state.
 //!
-//! The daemon starts when the cluster first has a container in the overlay.
+//! The daemon starts when the cluster first has a container in the overlay, or a floating address.
 //!
 //! Invariant: a container starts only after the daemon knows its address and its networks.
 
@@ -11,8 +11,10 @@ mod cache;
 mod catch_all;
 mod commands;
 mod directory;
+mod floating;
 mod launch;
 mod plan;
+mod ports;
 mod selectors;
 mod subnets;
 mod withdrawal;
@@ -28,12 +30,12 @@ use gossip_core::container::IngressPort;
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use gossip_core::object::Blob;
-use gossip_core::overlay::OverlayCard;
+use gossip_core::overlay::{Ipv4Net, NETWORKS_MAX, OverlayCard, OverlayReport};
 use gossip_core::sign::Key;
 use runtime::net::overlay::{Status, public_key};
 use tokio::time::Instant;
 
-pub(crate) use self::commands::{check_conflicts, check_entrances};
+pub(crate) use self::ports::{check_conflicts, check_entrances};
 
 use self::cache::Cache;
 use self::directory::Directory;
@@ -163,6 +165,8 @@ impl Hub {
             port: self.listen.port(),
             block: None,
             since: WallTime(0),
+            networks: Vec::new(),
+            floating: Vec::new(),
         };
         self.obstacle.is_none().then(card).map(Box::new)
     }
@@ -186,7 +190,9 @@ impl Hub {
 }
 
 pub(crate) fn routes() -> Router<NetworkManager> {
-    Router::new().route("/v1/local/network/withdraw", post(withdrawal::local))
+    Router::new()
+        .route("/v1/local/network/withdraw", post(withdrawal::local))
+        .route(floating::PROBE_PATH, post(floating::probe))
 }
 
 pub(crate) fn start(manager: &NetworkManager) {
@@ -250,20 +256,22 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         return Ok(());
     }
     let directory = &cache.directory;
-    let has_services = !directory.services.is_empty();
+    let has_services = !directory.services.is_empty() || !directory.floating.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
         Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),
-        None if !updater.is_active => (None, None),
+        // A node that has just joined, or lost its block, is about to choose one.
+        None if !updater.is_active || directory.awaits_block => (None, None),
         None => match apply(manager, directory, &mut updater).await {
             Ok((status, name_server)) => (Some(Ok(status)), name_server),
             Err(why) => (Some(Err(why)), None),
         },
     };
     if let Some(Ok(status)) = &status
-        && directory.own_port != Some(status.port)
+        && let report = report(status)
+        && directory.own_report.as_ref() != Some(&report)
     {
-        manager.agent.store.overlay_port(status.port).await?;
+        manager.agent.store.report_overlay(report).await?;
     }
     hub.resolvers.refresh(&manager.agent.facts.data, name_server);
     let before = hub.warnings();
@@ -274,6 +282,17 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     hub.warnings().iter().filter(|it| !before.contains(it)).for_each(|it| tracing::warn!("{it}"));
     (updater.finished, updater.cache) = (number, Some(cache));
     Ok(())
+}
+
+fn report(status: &Status) -> OverlayReport {
+    let networks = status.host_networks.iter().take(NETWORKS_MAX);
+    let networks =
+        networks.filter_map(|network| Ipv4Net::new(network.base(), network.prefix()).ok());
+    OverlayReport {
+        port: status.port,
+        networks: networks.collect(),
+        floating: floating::states(status),
+    }
 }
 
 async fn apply(
@@ -298,6 +317,15 @@ async fn apply(
     let (mut status, is_routed) = manager.agent.runtime.apply_overlay(config, plan).await?;
     let blocked = updater.blocked.update(manager, directory, &status);
     status.warnings.extend(blocked);
+    status.warnings.extend(directory.floating.warnings(&status));
+    let is_included = |network: &Ipv4Net| !range.can_exclude(network);
+    status.warnings.extend(report(&status).networks.into_iter().find(is_included).map(|network| {
+        format!(
+            "the cluster network {range} overlaps this host's route to {network}, so its processes \
+             cannot reach services there, nor containers that network; fix: starling network \
+             configure --subnet RANGE"
+        )
+    }));
     for (task, is_allowed) in &directory.outside_access {
         if let Err(error) = manager.agent.runtime.set_outside_access(task, *is_allowed).await {
             tracing::warn!(%task, error, "cannot change the container's access to outside networks");

@@ -48,8 +48,8 @@ pub(crate) enum Question {
     Held(runtime::TaskId, bool),
     /// A framework did something.
     Framework(Box<FrameworkInput>),
-    /// The overlay's tunnel listens on this port.
-    OverlayPort(u16),
+    /// What the network daemon found, for this node's card.
+    Overlay(Box<gossip_core::overlay::OverlayReport>),
     /// Go down.
     Down(How, oneshot::Sender<()>),
 }
@@ -129,8 +129,11 @@ impl Store {
         self.questions.send(Question::Framework(input.into())).await.map_err(|_closed| Gone)
     }
 
-    pub(crate) async fn overlay_port(&self, port: u16) -> Result<(), Gone> {
-        self.questions.send(Question::OverlayPort(port)).await.map_err(|_closed| Gone)
+    pub(crate) async fn report_overlay(
+        &self,
+        report: gossip_core::overlay::OverlayReport,
+    ) -> Result<(), Gone> {
+        self.questions.send(Question::Overlay(report.into())).await.map_err(|_closed| Gone)
     }
 
     /// Ends the agent; answered when everything is done.

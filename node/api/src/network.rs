@@ -143,6 +143,23 @@ pub struct PeerView {
     pub mtu: Option<u16>,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddAddress {
+    /// An unused address in the subnet of some nodes.
+    pub address: Ipv4Addr,
+}
+
+/// A floating address.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AddressView {
+    pub address: Ipv4Addr,
+    /// The reachable nodes that hold it: one for each LAN with this subnet.
+    pub holders: Vec<String>,
+    /// The reachable nodes that can take it over.
+    pub standby: Vec<String>,
+}
+
 /// Changes settings of the whole cluster. Absent fields stay as they are.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]

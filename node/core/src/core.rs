@@ -221,7 +221,7 @@ impl Core {
             Input::Sidecar { id, name, start, end } => self
                 .with_allocations(|it, cx, out| it.sidecar(cx, now, (&id, &name, start), end, out)),
             Input::Stock(stock) => self.worker.bidding.set_stock(stock),
-            Input::OverlayPort(port) => self.cluster.set_overlay_port(port, &mut self.outbox),
+            Input::Overlay(report) => self.cluster.report_overlay(*report, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))
             }

@@ -147,8 +147,8 @@ pub enum Input {
     },
     /// What this node has of images changed.
     Stock(Stock),
-    /// The overlay's tunnel listens on this UDP port.
-    OverlayPort(u16),
+    /// What the agent found out for its end of the cluster network.
+    Overlay(Box<gossip_core::overlay::OverlayReport>),
     /// The fetch of an image ahead of an update is over.
     Fetched {
         /// Whose successor needs it.

@@ -1,6 +1,7 @@
 //! Commands for membership, quotas and cluster status.
 
 pub(crate) mod access;
+mod addresses;
 pub(crate) mod backups;
 pub(crate) mod events;
 pub(crate) mod framework;

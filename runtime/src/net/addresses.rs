@@ -92,6 +92,19 @@ impl Subnet {
         self.base & shorter == other.base & shorter
     }
 
+    /// The fewest subnets that cover it, except for `holes`.
+    pub(super) fn without(self, holes: &[Self]) -> Vec<Self> {
+        let mut inside = holes.iter().filter(|hole| hole.overlaps(self)).peekable();
+        if inside.peek().is_none() {
+            return vec![self];
+        }
+        if inside.any(|hole| hole.prefix <= self.prefix) {
+            return Vec::new();
+        }
+        let halves = [self.base(), self.last()].map(|end| Self::around(end, self.prefix + 1));
+        halves.into_iter().flat_map(|half| half.without(holes)).collect()
+    }
+
     /// What of an address tells it from others in here.
     pub(super) fn number(self, address: Ipv4Addr) -> u32 {
         u32::from(address) & !mask(self.prefix)

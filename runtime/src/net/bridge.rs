@@ -13,6 +13,8 @@
 //! Invariant: an address is given to one task at a time, and is free only after no
 //! rule leads there any more.
 
+mod host;
+mod links;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,25 +25,23 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::container::{Protocol, Publish};
 
+use self::host::{six, without_deserted};
 use self::state::{Held, State};
 use super::addresses::{Mac, Prefix6, Subnet};
 use super::executor::{Guest, Hands, StepError, unplug};
 use super::facts::{NetworkFacts, NoBridge};
-use super::firewall;
+use super::flows;
 use super::forwarding::Guard;
 use super::home;
 use super::host_rules::HostRules;
 use super::nft;
 use super::plan::{self, BadTag, Family, Names, PlanError, Step};
 use super::publish::{PublishError, check};
-use super::route::{self, Host};
+use super::route;
 use super::wire::WireError;
 
 /// How many ports the kernel gives a bridge; one more is refused.
 const BRIDGE_PORTS: usize = 1023;
-
-/// What tells this machine from all others.
-const MACHINE_ID: &str = "/etc/machine-id";
 
 /// What a bridge is opened with.
 #[derive(Clone, Debug)]
@@ -53,6 +53,8 @@ pub struct BridgeConfig {
     pub home: PathBuf,
     /// Where containers live; none to let the host's routes decide.
     pub subnet: Option<Subnet>,
+    /// What a new bridge must not overlap, beside the host's routes.
+    pub avoid: Vec<Subnet>,
 }
 
 /// A task's place on the bridge.
@@ -131,6 +133,8 @@ pub struct Bridge {
     subnet: Subnet,
     prefix: Option<Prefix6>,
     mtu: u32,
+    /// The steps that create its interface.
+    interface: [Step; 4],
     host_rules: HostRules,
     state: Mutex<State>,
     /// Told whenever a task is off the bridge, or could not be taken off it.
@@ -160,7 +164,8 @@ impl Bridge {
         let facts = NetworkFacts::look();
         facts.bridge()?;
         let mut hands = Hands::open(&names.table, &names.bridge)?;
-        let host = without_deserted(&mut hands)?;
+        let mut host = without_deserted(&mut hands)?;
+        host.routes.extend(config.avoid.iter().map(|&to| route::Route { to, by: None, via: None }));
         let alias = home::alias(&config.home);
         let base = plan::base(&names, &alias, config.subnet, &host, facts.forwards())?;
         let mut guard = Guard::default();
@@ -181,7 +186,8 @@ impl Bridge {
         state.take_over(&names, base.subnet)?;
         let (subnet, mtu) = (base.subnet, base.mtu);
         let (state, left) = (Mutex::new(state), Condvar::new());
-        Ok(Self { names, subnet, prefix, mtu, host_rules, state, left })
+        let interface = plan::interface(&names, &alias, subnet, mtu);
+        Ok(Self { names, subnet, prefix, mtu, interface, host_rules, state, left })
     }
 
     /// What blocked the containers' traffic at the last [`Bridge::repair`]. Does not block.
@@ -202,13 +208,29 @@ impl Bridge {
         &self.names.bridge
     }
 
-    /// Whether its interface is there still: whoever may change the host's network may remove it.
+    /// Restores the interface, its addresses and its ports. Returns the tasks whose veth is gone.
     ///
     /// # Errors
-    /// If the host's network cannot be read.
-    pub fn is_there(&self) -> Result<bool, BridgeError> {
+    /// If the host's network cannot be read or a step fails.
+    pub fn restore_links(&self) -> Result<Vec<String>, BridgeError> {
         let mut state = self.state();
-        Ok(route::index(&mut state.hands.links, &self.names.bridge)?.is_some())
+        if state.closed {
+            return Err(BridgeError::Closed);
+        }
+        links::restore(&mut state, &self.names, self.range(), &self.interface)
+    }
+
+    /// Gives an attached task a new veth, with the same address and ports.
+    pub(crate) fn reconnect(
+        &self,
+        task: &str,
+        netns: BorrowedFd<'_>,
+        is_on_overlay: bool,
+    ) -> Result<(), BridgeError> {
+        let mut state = self.state();
+        let Some(held) = state.held.get(task).filter(|held| !held.leaving) else { return Ok(()) };
+        let (steps, guest) = (self.steps(task, held.address, &[])?, Guest { netns, is_on_overlay });
+        Ok(steps.iter().try_for_each(|step| state.hands.perform(step, Some(guest)))?)
     }
 
     /// Brings the host's end of a task's veth up or down. The task keeps its address and routes.
@@ -216,12 +238,11 @@ impl Bridge {
     /// # Errors
     /// If the kernel refuses.
     pub fn set_connected(&self, task: &str, is_connected: bool) -> Result<(), BridgeError> {
-        let wire = &mut self.state().hands.links;
-        let (bridge, links) = (route::index(wire, &self.names.bridge)?, route::links(wire)?);
-        let own = links
-            .iter()
-            .find(|it| it.on == bridge && super::executor::alias_task(&it.alias) == Some(task));
-        Ok(own.map_or(Ok(()), |it| route::set_up(wire, &it.name, is_connected))?)
+        let mut state = self.state();
+        let Some(held) = state.held.get_mut(task) else { return Ok(()) };
+        held.is_disconnected = !is_connected;
+        let cable = self.names.cable(self.subnet, held.address);
+        Ok(route::set_up(&mut state.hands.links, &cable, is_connected)?)
     }
 
     /// The tasks on the bridge, with their addresses.
@@ -413,6 +434,7 @@ impl Bridge {
         for step in &steps {
             state.hands.perform(step, None)?;
         }
+        flows::forget_missed(&mut state.hands.rules, &steps)?;
         Ok(steps.len() + usize::from(state.restore_isolation(&self.names, self.range())?))
     }
 
@@ -509,55 +531,4 @@ impl Bridge {
             }
         }
     }
-}
-
-/// What the host has, once the networks of agents that are no more are removed.
-fn without_deserted(hands: &mut Hands) -> Result<Host, BridgeError> {
-    let host = Host::look(&mut hands.links)?;
-    let deserted = plan::deserted(&host, home::is_gone);
-    if deserted.is_empty() {
-        return Ok(host);
-    }
-    deserted.iter().for_each(firewall::revoke);
-    for step in deserted.iter().flat_map(plan::close) {
-        tracing::info!("the network of an agent whose directory is gone: {step}");
-        if let Err(error) = hands.perform(&step, None) {
-            let error = crate::order::chain(&error);
-            tracing::warn!(error, "a deserted network stays");
-        }
-    }
-    Ok(Host::look(&mut hands.links)?)
-}
-
-/// Gives the bridge IPv6, by the range it has or one that is this machine's; none if that
-/// fails, since IPv4 goes on without.
-fn six(
-    hands: &mut Hands,
-    guard: &mut Guard,
-    names: &Names,
-    host: &Host,
-    forwards: bool,
-) -> Option<Prefix6> {
-    if let Err(error) = guard.claim(&mut hands.rules, Family::V6, &host.links) {
-        tracing::warn!(error = crate::order::chain(&error), "containers have IPv4 only");
-        return None;
-    }
-    let bridge = host.link(&names.bridge).map(|link| link.index);
-    let present = host.addresses6.iter().filter(|(index, _)| Some(*index) == bridge);
-    let machine = std::fs::read_to_string(MACHINE_ID).unwrap_or_default();
-    let prefix = present
-        .filter_map(|(_, address)| Prefix6::around(*address))
-        .next()
-        .unwrap_or_else(|| Prefix6::of(&format!("{} {}", machine.trim(), names.bridge)));
-    for step in plan::base6(names, prefix, forwards) {
-        if step == Step::Forward6 {
-            tracing::info!("containers need IP forwarding on the host: {step}");
-        }
-        if let Err(error) = hands.perform(&step, None) {
-            let error = crate::order::chain(&error);
-            tracing::warn!(error, "containers have IPv4 only");
-            return None;
-        }
-    }
-    Some(prefix)
 }

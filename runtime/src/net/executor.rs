@@ -188,6 +188,10 @@ impl Hands {
         }
     }
 
+    pub(super) fn forget_bridge_index(&mut self) {
+        self.index = None;
+    }
+
     pub(super) fn bridge_index(&mut self) -> Result<u32, WireError> {
         if let Some(index) = self.index {
             return Ok(index);

@@ -19,7 +19,9 @@ use netlink_packet_netfilter::conntrack::{
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
 
+use super::plan::Step;
 use super::wire::{Heard, Wire, WireError};
+use crate::container;
 
 /// Which parts of the tuples the kernel compares: `linux/netfilter/nfnetlink_conntrack.h`.
 const CTA_FILTER: u16 = 25;
@@ -33,16 +35,44 @@ const HEADER_BYTES: usize = 4;
 /// Forgets all datagrams that went to these ports of this host. One walk through all
 /// the conversations there are, which is 20 ms where there is room for many.
 pub(super) fn forget_ports(wire: &mut Wire, ports: &BTreeSet<u16>) -> Result<(), WireError> {
-    let udp = ProtoTuple::Protocol(Protocol::Udp);
-    let tuple = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Proto(vec![udp.clone()])]);
     let ours =
         |one: &ProtoTuple| matches!(one, ProtoTuple::DestinationPort(port) if ports.contains(port));
+    forget_udp(wire, |part| matches!(part, Tuple::Proto(found) if found.iter().any(ours)))
+}
+
+/// Forgets the UDP flows that began before the rules of these steps existed, and so are not translated.
+pub(super) fn forget_missed(wire: &mut Wire, steps: &[Step]) -> Result<(), WireError> {
+    let mut ports = BTreeSet::new();
+    for step in steps {
+        match step {
+            Step::Publish { redirect, .. } if redirect.protocol == container::Protocol::Udp => {
+                ports.insert(redirect.host_port);
+            }
+            Step::Table { subnet, .. } => {
+                let ours = |one: &IPTuple| matches!(one, IPTuple::SourceAddress(IpAddr::V4(from)) if subnet.contains(*from));
+                forget_udp(
+                    wire,
+                    |part| matches!(part, Tuple::Ip(found) if found.iter().any(ours)),
+                )?;
+            }
+            _ => {}
+        }
+    }
+    if ports.is_empty() { Ok(()) } else { forget_ports(wire, &ports) }
+}
+
+/// Forgets the UDP flows of which one part of the original direction matches.
+pub(super) fn forget_udp(
+    wire: &mut Wire,
+    matches: impl Fn(&Tuple) -> bool,
+) -> Result<(), WireError> {
+    let udp = ProtoTuple::Protocol(Protocol::Udp);
+    let tuple = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Proto(vec![udp.clone()])]);
+    let is_udp = |part: &Tuple| matches!(part, Tuple::Proto(found) if found.contains(&udp));
     for family in [NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6] {
         let narrowed = vec![tuple.clone(), compared(FILTER_ORIGINAL, PROTOCOL)];
         forget(wire, family, narrowed, |flow| {
-            flow.original.iter().any(|part| {
-            matches!(part, Tuple::Proto(found) if found.contains(&udp) && found.iter().any(ours))
-        })
+            flow.original.iter().any(is_udp) && flow.original.iter().any(&matches)
         })?;
     }
     Ok(())

@@ -26,8 +26,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NlaBuffer, NlasIterator, Parseable};
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, ExpressionAttribute, Hook, HookNumber, InetHookNumber,
-    ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableMessage,
+    ChainAttribute, ChainMessage, ExpressionAttribute, GenAttribute, GenMessage, Hook, HookNumber,
+    InetHookNumber, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute,
+    TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -225,9 +226,7 @@ pub(super) fn remove_table_of(
     table: &str,
     family: impl Into<NetfilterProtoFamily>,
 ) -> Result<(), WireError> {
-    let name = TableAttribute::Name(table.to_owned());
-    let message = NfTablesMessage::DeleteTable(TableMessage { attributes: vec![name] });
-    match commit(wire, vec![(0, of(family, message))]) {
+    match commit(wire, vec![(0, Table::new(family, table).deletion())]) {
         Err(error) if error.is(&[libc::ENOENT, libc::EAFNOSUPPORT, libc::EOPNOTSUPP]) => Ok(()),
         done => done,
     }
@@ -347,6 +346,16 @@ pub(super) fn mentions(
     Ok(listed.iter().any(|heard| heard.body.windows(text.len()).any(|part| part == text)))
 }
 
+/// A number that changes with each change of any rule in the namespace.
+pub(super) fn generation(wire: &mut Wire) -> Option<u32> {
+    let ask = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
+    let heard = wire.get(message(NetfilterProtoFamily::Unspec, ask)).ok()?;
+    attributes(&heard).find_map(|one| match GenAttribute::parse(&one) {
+        Ok(GenAttribute::Id(id)) => Some(id),
+        _ => None,
+    })
+}
+
 pub(super) fn commit(wire: &mut Wire, batch: Batch) -> Result<(), WireError> {
     let mark = |which| {
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFNL_SUBSYS_NFTABLES);
@@ -387,6 +396,11 @@ impl<'a> Table<'a> {
     pub(super) fn creation(self) -> NetfilterMessage {
         let attributes = vec![TableAttribute::Name(self.name.to_owned())];
         of(self.family, NfTablesMessage::NewTable(TableMessage { attributes }))
+    }
+
+    pub(super) fn deletion(self) -> NetfilterMessage {
+        let attributes = vec![TableAttribute::Name(self.name.to_owned())];
+        of(self.family, NfTablesMessage::DeleteTable(TableMessage { attributes }))
     }
 
     /// A chain; with a kind, hook and priority one that sees packets by itself.

@@ -16,7 +16,9 @@
 
 mod daemon;
 mod dns;
+mod floating;
 mod host_ports;
+mod host_routes;
 mod ingress;
 mod links;
 mod names;
@@ -31,12 +33,13 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 pub use self::daemon::daemon_main;
+pub use self::floating::{AddressProbe, probe_address};
 pub use self::ingress::check_certificate;
 pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};
 pub use self::plan::{
-    Config, FixedRange, HttpRoute, Ingress, Link, Peer, Plan, Readiness, Replica, Selection,
-    Service, Status,
+    Config, FixedRange, Floating, FloatingStatus, HttpRoute, Ingress, Link, Peer, Plan, Readiness,
+    Replica, Selection, Service, Status,
 };
 pub(crate) use self::session::{Session, UPLINK_TASK};
 pub use self::tunnel::public_key;
@@ -53,11 +56,19 @@ pub const DOMAIN: &str = "svc.cluster.local";
 pub fn resolv_conf(text: &str, server: Ipv4Addr, fallback: bool) -> String {
     let is_kept = |line: &&str| fallback || !line.trim_start().starts_with("nameserver");
     let mut all = format!("nameserver {server}\n");
+    // `db` must be tried before `db.SEARCH`, which may wait for a link that is down. Docker's
+    // `ndots:0` does that, but makes musl ignore the search list.
+    let (comes_first, mut searches) = (!fallback && !text.contains("ndots:"), false);
     for line in text.lines().filter(is_kept) {
-        let _ = writeln!(all, "{line}");
+        let _ = match line.trim().split_once(char::is_whitespace) {
+            Some(("search" | "domain", domains)) if comes_first && domains.trim() != "." => {
+                searches = true;
+                writeln!(all, "search {DOMAIN} {domains}")
+            }
+            _ => writeln!(all, "{line}"),
+        };
     }
-    // As Docker does: `db` is tried before `db.SEARCH`, which may wait for a link that is down.
-    if !fallback && !text.contains("ndots:") {
+    if comes_first && !searches {
         all.push_str("options ndots:0\n");
     }
     all

@@ -262,20 +262,20 @@ pub(super) fn base(
         (None, wanted) => vacant(wanted, host)?,
     };
     let mtu = mtu(host);
-    let name = names.bridge.clone();
-    let mut steps = Vec::new();
-    if !forwards {
-        steps.push(Step::Forward);
-    }
-    let gateway = subnet.gateway();
-    steps.extend([
+    let forward = (!forwards).then_some(Step::Forward);
+    let steps = forward.into_iter().chain(interface(names, home, subnet, mtu));
+    Ok(Base { subnet, mtu, steps: steps.chain([table(names, subnet)]).collect() })
+}
+
+/// Plans the bridge's interface.
+pub(super) fn interface(names: &Names, home: &str, subnet: Subnet, mtu: u32) -> [Step; 4] {
+    let (name, gateway) = (names.bridge.clone(), subnet.gateway());
+    [
         Step::Bridge { name: name.clone(), mtu },
         Step::Raise { link: name.clone(), mac: Mac::of(gateway), alias: home.to_owned() },
         Step::Address { link: name.clone(), address: gateway, subnet },
         Step::Localnet { bridge: name },
-        table(names, subnet),
-    ]);
-    Ok(Base { subnet, mtu, steps })
+    ]
 }
 
 /// Plans the bridge's IPv6, for a host that has it. Behind [`base`], and apart: where one

@@ -12,7 +12,7 @@ fn subnet(text: &str) -> Subnet {
 }
 
 fn default_by(index: u32) -> Route {
-    Route { to: Subnet::around(Ipv4Addr::UNSPECIFIED, 0), by: Some(index) }
+    Route { to: Subnet::around(Ipv4Addr::UNSPECIFIED, 0), by: Some(index), via: None }
 }
 
 fn link(index: u32, name: &str, mtu: u32) -> Link {
@@ -29,7 +29,7 @@ fn a_fresh_host_gets_a_bridge_that_fits_its_way_out() {
         links: vec![link(1, "lo", 65536), link(2, "ens4", 1460)],
         addresses: Vec::new(),
         addresses6: Vec::new(),
-        routes: vec![default_by(2), Route { to: subnet("10.81.3.0/24"), by: Some(2) }],
+        routes: vec![default_by(2), Route { to: subnet("10.81.3.0/24"), by: Some(2), via: None }],
     };
     let base = base(&names(), "", None, &host, false).expect("done");
     assert_eq!(base.mtu, 1460);
@@ -53,7 +53,7 @@ fn a_bridge_of_ours_keeps_its_subnet_and_is_only_put_right() {
         links: vec![link(7, "star-t1", 1500)],
         addresses: vec![(7, own.gateway(), 16)],
         addresses6: Vec::new(),
-        routes: vec![Route { to: own, by: Some(7) }],
+        routes: vec![Route { to: own, by: Some(7), via: None }],
     };
     let found = base(&names(), "", None, &host, true).expect("done");
     assert_eq!((found.subnet, found.mtu), (own, 1500));
@@ -68,7 +68,7 @@ fn a_bridge_of_ours_keeps_its_subnet_and_is_only_put_right() {
 #[test]
 fn a_subnet_that_would_hide_something_is_refused() {
     let route = subnet("10.88.3.0/24");
-    let host = Host { routes: vec![Route { to: route, by: None }], ..Host::default() };
+    let host = Host { routes: vec![Route { to: route, by: None, via: None }], ..Host::default() };
     let wanted = subnet("10.88.0.0/16");
     let refused = base(&names(), "", Some(wanted), &host, true);
     assert_eq!(refused, Err(PlanError::Collides { subnet: wanted, route }));

@@ -24,7 +24,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::addresses::{Mac, Prefix6, Subnet};
-use super::wire::{Wire, WireError};
+use super::wire::{Heard, Wire, WireError};
 
 /// What of an interface matters here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +37,19 @@ pub(super) struct Link {
     pub(super) on: Option<u32>,
     pub(super) is_bridge: bool,
     pub(super) group: u32,
+    pub(super) is_up: bool,
+    pub(super) has_carrier: bool,
+    /// Set for an Ethernet interface that uses ARP.
+    pub(super) mac: Option<Mac>,
+}
+
+/// An IPv4 address of an interface.
+#[derive(Clone, Debug)]
+pub(super) struct Address {
+    pub(super) index: u32,
+    pub(super) address: Ipv4Addr,
+    pub(super) prefix: u8,
+    pub(super) label: String,
 }
 
 /// A way of the host to somewhere.
@@ -45,6 +58,8 @@ pub(super) struct Route {
     pub(super) to: Subnet,
     /// The index of the interface.
     pub(super) by: Option<u32>,
+    /// The gateway.
+    pub(super) via: Option<Ipv4Addr>,
 }
 
 /// What the host has.
@@ -78,18 +93,53 @@ impl Host {
                 }
             }
         }
-        let mut ask = RouteMessage::default();
-        ask.header.address_family = AddressFamily::Inet;
-        for message in listed(wire, RouteNetlinkMessage::GetRoute(ask))? {
-            if let RouteNetlinkMessage::NewRoute(message) = message {
-                host.routes.extend(route(&message));
-            }
-        }
+        host.routes = routes(wire)?;
         Ok(host)
     }
 
     pub(super) fn link(&self, name: &str) -> Option<&Link> {
         self.links.iter().find(|link| link.name == name)
+    }
+}
+
+/// The IPv4 routes of all tables.
+pub(super) fn routes(wire: &mut Wire) -> Result<Vec<Route>, WireError> {
+    let mut ask = RouteMessage::default();
+    ask.header.address_family = AddressFamily::Inet;
+    let read = |message| match message {
+        RouteNetlinkMessage::NewRoute(message) => route(&message),
+        _ => None,
+    };
+    Ok(listed(wire, RouteNetlinkMessage::GetRoute(ask))?.into_iter().filter_map(read).collect())
+}
+
+pub(super) fn addresses(wire: &mut Wire) -> Result<Vec<Address>, WireError> {
+    let mut ask = AddressMessage::default();
+    ask.header.family = AddressFamily::Inet;
+    let read = |message| {
+        let RouteNetlinkMessage::NewAddress(message) = message else { return None };
+        let (mut address, mut label) = (None, String::new());
+        for attribute in message.attributes {
+            match attribute {
+                AddressAttribute::Local(IpAddr::V4(four)) => address = Some(four),
+                AddressAttribute::Label(text) => label = text,
+                _ => {}
+            }
+        }
+        let (index, prefix) = (message.header.index, message.header.prefix_len);
+        Some(Address { index, address: address?, prefix, label })
+    };
+    Ok(listed(wire, RouteNetlinkMessage::GetAddress(ask))?.into_iter().filter_map(read).collect())
+}
+
+/// One interface, unless it is gone.
+pub(super) fn link_at(wire: &mut Wire, index: u32) -> Result<Option<Link>, WireError> {
+    let mut ask = LinkMessage::default();
+    ask.header.index = index;
+    match wire.get(RouteNetlinkMessage::GetLink(ask)).map(|heard| decode(&heard)) {
+        Ok(Some(RouteNetlinkMessage::NewLink(message))) => Ok(Some(link(message))),
+        Err(error) if !error.is(&[libc::ENODEV]) => Err(error),
+        _ => Ok(None),
     }
 }
 
@@ -309,22 +359,33 @@ fn listed(
     wire: &mut Wire,
     question: RouteNetlinkMessage,
 ) -> Result<Vec<RouteNetlinkMessage>, WireError> {
-    let heard = wire.dump(&question)?;
-    let parsed = heard.iter().filter_map(|one| {
-        let mut header = NetlinkHeader::default();
-        header.message_type = one.kind;
-        RouteNetlinkMessage::deserialize(&header, &one.body).ok()
-    });
-    Ok(parsed.collect())
+    Ok(wire.dump(&question)?.iter().filter_map(decode).collect())
+}
+
+fn decode(heard: &Heard) -> Option<RouteNetlinkMessage> {
+    let mut header = NetlinkHeader::default();
+    header.message_type = heard.kind;
+    RouteNetlinkMessage::deserialize(&header, &heard.body).ok()
 }
 
 fn link(message: LinkMessage) -> Link {
-    let mut link = Link { index: message.header.index, ..Link::default() };
+    let flags = message.header.flags;
+    let mut link = Link {
+        index: message.header.index,
+        is_up: flags.contains(LinkFlags::Up),
+        has_carrier: flags.contains(LinkFlags::LowerUp),
+        ..Link::default()
+    };
     for attribute in message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name = name,
             LinkAttribute::IfAlias(alias) => link.alias = alias,
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+            LinkAttribute::Address(bytes)
+                if !flags.intersects(LinkFlags::Noarp | LinkFlags::Loopback) =>
+            {
+                link.mac = bytes.try_into().ok().map(Mac);
+            }
             LinkAttribute::Group(group) => link.group = group,
             LinkAttribute::Controller(bridge) => link.on = Some(bridge),
             LinkAttribute::LinkInfo(info) => {
@@ -340,11 +401,12 @@ fn link(message: LinkMessage) -> Link {
 /// destination it is the default.
 fn route(message: &RouteMessage) -> Option<Route> {
     let mut to = Ipv4Addr::UNSPECIFIED;
-    let mut by = None;
+    let (mut by, mut via) = (None, None);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = *address,
             RouteAttribute::Oif(index) => by = Some(*index),
+            RouteAttribute::Gateway(RouteAddress::Inet(address)) => via = Some(*address),
             _ => {}
         }
     }
@@ -353,7 +415,7 @@ fn route(message: &RouteMessage) -> Option<Route> {
         RouteType::Local | RouteType::Broadcast | RouteType::Multicast
     );
     let to = Subnet::around(to, message.header.destination_prefix_length);
-    foreign.then_some(Route { to, by })
+    foreign.then_some(Route { to, by, via })
 }
 
 /// Sets `route_localnet` of an interface, in the namespace of `wire`.

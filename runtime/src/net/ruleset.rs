@@ -81,6 +81,14 @@ impl Ruleset {
         nft::commit(wire, batch)
     }
 
+    /// Replaces the table, whatever it holds.
+    pub(super) fn replace(&self, wire: &mut Wire, table: Table<'_>) -> Result<(), WireError> {
+        let create = || (NLM_F_CREATE, table.creation());
+        let mut batch = vec![create(), (0, table.deletion()), create()];
+        batch.extend(self.changes(table, &Self::default()));
+        nft::commit(wire, batch)
+    }
+
     fn changes(&self, table: Table<'_>, before: &Self) -> Batch {
         let mut batch = Batch::new();
         let message = |inner| nft::message(table.family, inner);

@@ -18,6 +18,7 @@ pub(crate) mod guest;
 pub(crate) mod landlock;
 pub(crate) mod mount;
 mod nss;
+mod packet;
 mod readable;
 mod seats;
 pub(crate) mod seccomp;
@@ -26,6 +27,7 @@ mod unmap;
 mod vfork;
 
 pub use nss::use_builtin_nss;
+pub(crate) use packet::packet_socket;
 pub(crate) use readable::Readable;
 pub(crate) use seats::{Seat, Seats};
 pub(crate) use title::set_title;

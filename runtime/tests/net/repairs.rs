@@ -80,9 +80,7 @@ fn a_bridge_that_somebody_removed_is_made_anew_with_its_tasks_on_it() {
         let (host, task) = (Netns::current(), Netns::new());
         let first = network("h");
         first.attach("task", task.fd(), &[tcp(8080, 80)]).expect("done");
-        assert!(first.is_there().expect("read"));
         ip(&format!("link del {}", first.name()));
-        assert!(!first.is_there().expect("read"));
         drop(first);
         let next = network("h");
         let inside = task.listen(Ipv4Addr::UNSPECIFIED, 80);

@@ -147,7 +147,7 @@ pub(crate) fn neighbour() -> Netns {
 
 /// A network whose agent's directory is there.
 pub(crate) fn config(tag: &str, subnet: Option<Subnet>) -> BridgeConfig {
-    BridgeConfig { tag: tag.to_owned(), home: "/".into(), subnet }
+    BridgeConfig { tag: tag.to_owned(), home: "/".into(), subnet, avoid: Vec::new() }
 }
 
 pub(crate) fn network(tag: &str) -> Bridge {

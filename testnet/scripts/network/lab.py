@@ -133,9 +133,11 @@ def certificate(directory: Path, name: str, subjects: Sequence[str]) -> tuple[Pa
 
 
 @contextmanager
-def pebble(scratch: Path) -> Iterator[tuple[Path, Path]]:
+def pebble(scratch: Path, *, keeps_key: bool = False) -> Iterator[tuple[Path, Path]]:
     """Run an ACME server. Yields the certificate of its API and the root of what it issues."""
-    chain, key = certificate(scratch, "pebble", [f"IP:{GATEWAY}"])
+    chain, key = scratch / "pebble.pem", scratch / "pebble.key"
+    if not keeps_key:
+        certificate(scratch, "pebble", [f"IP:{GATEWAY}"])
     settings = {
         "listenAddress": f"{GATEWAY}:14000",
         "managementListenAddress": f"{GATEWAY}:15000",

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from ..cluster import Cluster
-from ..common import expect, run
+from ..common import expect, run, wait_until
 from ..common.hosts import partitioned
 from ..volumes.steps import TIMEOUT, eventually
 from .lab import background
@@ -17,6 +17,7 @@ from .steps import (
     CHECKED,
     CURL,
     SAMPLES,
+    WEB_HOST,
     WEB_PORT,
     client_on,
     exchange,
@@ -103,6 +104,22 @@ def test_update_and_drain(cluster: Cluster) -> None:
     expect("address", service_view(cluster, "shop")["address"], address)
 
 
+def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
+    """The replica has no check, and listens only after a second."""
+    n1, n2, n3 = cluster.hosts
+    entrances = ["--route", "sole.test:80", "-p", "published=8083,target=80,mode=ingress"]
+    with cluster.cordoned(n1, n3):
+        slow = ["sh", "-c", "sleep 1; exec serve"]
+        start_service(cluster, "sole", "--replicas", "1", *entrances, command=slow)
+        expect("node", set(ready_tasks(cluster, "sole")), {n2.name})
+    wait_until("the replica", lambda: run(*CURL, f"http://{n1.address}:8083/").stdout, TIMEOUT)
+    post = ["-m", "POST", "-d", "not repeatable", "-host", "sole.test"]
+    with outside_load(f"http://{n1.address}:8083/"), outside_load(f"http://{n1.address}/", *post):
+        n1.cli("node", "drain", n2.name)
+        eventually("the drain", lambda: n2.name in tasks_of(cluster, "sole"), False)
+        ready_tasks(cluster, "sole")
+
+
 def test_udp_flow_moves(cluster: Cluster) -> None:
     """A flow never closes, so it must be moved when its replica leaves the pool."""
     port = f"published=5001,target={UDP_PORT},protocol=udp,mode=ingress"
@@ -149,3 +166,21 @@ def test_node_death(cluster: Cluster) -> None:
     n2.boot()
     reset(cluster)
     expect_connected(cluster)
+
+
+def test_requests_and_names_after_a_death(cluster: Cluster) -> None:
+    """The proxy has idle connections to the replica that dies."""
+    n1, n2, n3 = cluster.hosts
+    with cluster.cordoned(n1, n3):
+        start_service(cluster, "mq", "--replicas", "1", "--hostname", "broker", *CHECKED)
+        ready_tasks(cluster, "mq")
+    ask = ["curl", "-sm", "15", "-H", f"Host: {WEB_HOST}", "-o", "/dev/null", "-w", "%{http_code} "]
+    url = f"http://{n1.address}/[1-6]"
+    run(*ask, url)
+    run("ip", "link", "set", n2.name, "down")
+    expect("status codes", run(*ask, "--parallel", url).stdout.split(), ["200"] * 6)
+    n2.power_off()
+    client = client_on(cluster, n1)
+    eventually("a replacement", lambda: pool_of(cluster, "mq") in ([n1.name], [n3.name]), True)
+    for name in ("broker", "mq-1", "mq.1"):
+        expect(name, client.dig(name), client.dig("tasks.mq"))

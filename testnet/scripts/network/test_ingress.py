@@ -109,6 +109,8 @@ def test_certificate_from_secret(cluster: Cluster) -> None:
             flags = ["--cacert", str(chain), flag, "-w", "|%{http_version}"]
             body, used = fetch(host, "https://site.test", *flags).split("|")
             expect("scheme and version", (json.loads(body)["scheme"], used), ("https", version))
+    web = ["--http2", "-H", "Content-Type: application/grpc-web+proto", "-d", "x"]
+    expect("status of gRPC-Web", status(n1, "https://site.test", "--cacert", chain, *web), "200")
     moved = fetch(n1, "http://site.test/a?b", "-w", "%{http_code} %{redirect_url}")
     expect("answer over HTTP", moved, "308 https://site.test/a?b")
     expect_echo("--nocert", "wss://site.test/socket")
@@ -126,6 +128,12 @@ def test_certificate_by_acme(cluster: Cluster) -> None:
                 request = partial(fetch, host, f"https://{name}", "--cacert", root)
                 body = wait_until(f"the certificate of {name} on {host.name}", request, TIMEOUT)
                 expect("job", json.loads(body)["job"], "issued")
+
+    # A new server has no accounts.
+    with pebble(cluster.scratch, keeps_key=True) as (_, root):
+        start_service(cluster, "later", *on(n3), *CHECKED, "--route", "site.test:80,tls=acme")
+        request = partial(fetch, n1, "https://site.test", "--cacert", root)
+        expect("job", json.loads(wait_until("a certificate", request, TIMEOUT))["job"], "later")
 
 
 def test_port_forwarding(cluster: Cluster) -> None:

@@ -6,12 +6,15 @@ from pathlib import Path
 
 from ..cluster import Cluster
 from ..common import Agent, expect, image_archive, image_name, run, wait_until
+from ..common.hosts import GATEWAY
 from ..volumes.steps import RUN, TIMEOUT
-from .lab import OUTSIDE_ADDRESS, OUTSIDE_NAME
+from .lab import OUTSIDE_ADDRESS, OUTSIDE_NAME, background
 from .steps import (
     CHECKED,
     CURL,
     IDLE,
+    RECORDS,
+    WEB_HOST,
     WEB_PORT,
     client_on,
     on,
@@ -83,6 +86,26 @@ def test_name_forms(cluster: Cluster) -> None:
         )
     for name in ("missing", f"missing.default.{DOMAIN}"):
         expect(f"status of {name}", client.dns_status(name), "NXDOMAIN")
+
+
+def test_forwarding(cluster: Cluster) -> None:
+    """The first server refuses, and the second is silent."""
+    host, refusing, silent = cluster.first, "192.0.2.252", "192.0.2.251"
+    run("ip", "address", "replace", f"{refusing}/32", "dev", "lan")
+    options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--bind-interfaces"]
+    host.cli("network", "create", "forwarding")
+    servers = [word for server in (refusing, silent, GATEWAY) for word in ("--dns", server)]
+    flags = ["--network", "forwarding", *servers, "--dns-search", "test", "--hostname", "own"]
+    start_service(cluster, "outside", *on(host), *flags, command=IDLE)
+    client = only_task(cluster, "outside")
+    with background("dnsmasq", *options, f"--listen-address={refusing}"):
+        wait_until("dnsmasq", lambda: "REFUSED" in run("dig", f"@{refusing}", "x.test").stdout)
+        expect("the first query", client.dig(OUTSIDE_NAME), [OUTSIDE_ADDRESS])
+        expect("a later query", client.dig("+time=1", OUTSIDE_NAME), [OUTSIDE_ADDRESS])
+        # musl ignores the search list with ndots:0. The service's name must still come first.
+        expect("ndots", "ndots" in client.sh("cat /etc/resolv.conf"), False)
+        expect("the service", client.dig("+search", "outside"), [client.address])
+        expect("a short name of the LAN", client.dig("+search", "web"), [RECORDS[WEB_HOST]])
 
 
 def test_namespaces(cluster: Cluster) -> None:

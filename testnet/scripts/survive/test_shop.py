@@ -10,6 +10,7 @@ from ..backups.steps import back_up, configure, restore_cluster, wait_for_copies
 from ..common import apt_install, run
 from ..compose.shop import REPLICAS, copy_shop, shop_images
 from ..compose.steps import SETUP, eventually, home_project
+from ..network.floating import ADDRESS, only_holder
 from .customers import expect_orders, ordering
 
 FILES = ["-f", "compose.yaml", "-f", "compose.replicated.yaml"]
@@ -49,33 +50,41 @@ def cluster_setup():
 @pytest.mark.fresh_cluster
 def test_loss_of_one_host_and_of_all(cluster):
     repository = cluster.cleanup.enter_context(s3_repository(cluster.scratch))
+    # The database's host also gets the address, so that one fault hits both.
+    cluster.first.cli("network", "address", "add", ADDRESS)
+    others = [host.name for host in cluster.hosts[1:]]
+    for name in others:
+        cluster.first.cli("node", "drain", name)
+    eventually("the holder", lambda: only_holder(cluster.hosts), cluster.first)
+    for name in others:
+        cluster.first.cli("node", "uncordon", name)
     project = home_project(cluster, "shop")
     project.files.rmdir()
     copy_shop(project.files.parent)
     project.compose(*FILES, "up", "--wait", "--wait-timeout=120")
     configure(cluster.first, repository)
 
-    with ordering(cluster.hosts) as customers:
+    with ordering() as customers:
         wait_for_copies(cluster, VOLUME)
         wait_for_standby(project, cluster.hosts[1:])
-        customers.wait_for_orders()
+        customers.wait_for_orders(cluster.first)
         [home] = [host for host in cluster.hosts if host.name in host.running_on("shop-db")]
         destroy(home)
-        customers.wait_for_orders()
         survivor = cluster.powered[0]
-        expect_orders(survivor, customers.acknowledged())
+        customers.wait_for_orders(survivor)
+        expect_orders(customers.acknowledged())
 
         before_backup = customers.acknowledged()
         assert VOLUME in back_up(survivor)["volumes"]
-        customers.wait_for_orders()
-        expect_orders(survivor, customers.acknowledged())
+        customers.wait_for_orders(survivor)
+        expect_orders(customers.acknowledged())
         replace_hosts(cluster, 2)
 
     assert restore_cluster(cluster.first, repository)["stopped"] == []
-    expect_orders(cluster.first, before_backup)
-    with ordering(cluster.hosts) as customers:
-        customers.wait_for_orders()
-    expect_orders(cluster.hosts[1], [*before_backup, *customers.acknowledged()])
+    expect_orders(before_backup)
+    with ordering() as customers:
+        customers.wait_for_orders(cluster.first)
+    expect_orders([*before_backup, *customers.acknowledged()])
     wait_for_copies(cluster, VOLUME)
     eventually(
         "all replicas",

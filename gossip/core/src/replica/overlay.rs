@@ -26,6 +26,9 @@ const BLOCK_SIZE: u16 = 1 << (32 - BLOCK_PREFIX);
 /// Numbers 1 and 2 of a block belong to the node.
 const FIRST_TASK: u16 = 3;
 
+/// The most networks that a card lists, and that are excluded from the range.
+pub const NETWORKS_MAX: usize = 32;
+
 /// From 12,288 nodes down to 3.
 const PREFIXES: std::ops::RangeInclusive<u8> = 8..=20;
 
@@ -40,6 +43,51 @@ pub struct OverlayCard {
     pub block: Option<u32>,
     /// When it chose the block. Of two nodes with one block, the earlier keeps it.
     pub since: WallTime,
+    /// Its host's routes that overlap the cluster's range.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Ipv4Net>,
+    /// The floating addresses on its LANs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floating: Vec<FloatingState>,
+}
+
+/// The fields of an [`OverlayCard`] that the agent learns from its host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OverlayReport {
+    pub port: u16,
+    pub networks: Vec<Ipv4Net>,
+    pub floating: Vec<FloatingState>,
+}
+
+impl OverlayCard {
+    pub fn report(&self) -> OverlayReport {
+        OverlayReport {
+            port: self.port,
+            networks: self.networks.clone(),
+            floating: self.floating.clone(),
+        }
+    }
+}
+
+/// One node's part in a floating address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FloatingState {
+    pub address: Ipv4Addr,
+    /// The node's MAC address on that LAN.
+    pub mac: [u8; 6],
+    pub holds: bool,
+}
+
+/// The value of a floating address's object. Each has its own, so that additions never conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FloatingAddress {
+    pub address: Ipv4Addr,
+}
+
+impl FloatingAddress {
+    pub fn object(address: Ipv4Addr) -> ObjectName {
+        ObjectName::new(Kind::Overlay, "", &address.to_string())
+    }
 }
 
 /// Cluster-wide settings, stored as one object.
@@ -115,12 +163,33 @@ impl Range {
         (self.base + offset).into()
     }
 
+    /// Whether the cluster can do without this part of the range, which is at most an eighth.
+    pub fn can_exclude(self, network: &Ipv4Net) -> bool {
+        network.prefix_len() >= self.prefix + 3
+            && network.addr().to_bits() >> (32 - self.prefix) == self.base >> (32 - self.prefix)
+    }
+
+    fn is_excluded(self, block: u32, excluded: &[Ipv4Net]) -> bool {
+        let (first, last) = (self.address(block, 0), self.address(block, BLOCK_SIZE - 1));
+        excluded.iter().any(|network| network.network() <= last && first <= network.broadcast())
+    }
+
     /// A service's address: the first free one from the hash of its name on.
-    pub fn service_address(self, name: &str, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub fn service_address(
+        self,
+        name: &str,
+        taken: &BTreeSet<Ipv4Addr>,
+        excluded: &[Ipv4Net],
+    ) -> Option<Ipv4Addr> {
         let first = self.base + self.blocks() * u32::from(BLOCK_SIZE);
         let count = self.blocks() / 3 * u32::from(BLOCK_SIZE);
-        let all = from_hash(name.as_bytes(), count).map(|offset| first + offset);
-        all.filter(|it| is_usable(*it)).map(Ipv4Addr::from).find(|it| !taken.contains(it))
+        let free = || {
+            let all = from_hash(name.as_bytes(), count).map(|offset| first + offset);
+            all.filter(|it| is_usable(*it)).map(Ipv4Addr::from).filter(|it| !taken.contains(it))
+        };
+        let is_outside =
+            |address: &Ipv4Addr| !excluded.iter().any(|network| network.contains(address));
+        free().find(is_outside).or_else(|| free().next())
     }
 }
 
@@ -141,6 +210,12 @@ pub fn next_task_number(last: u16, taken: &BTreeSet<u16>) -> Option<u16> {
     let start = last.saturating_add(1).clamp(FIRST_TASK, BLOCK_SIZE);
     let mut all = (start..BLOCK_SIZE).chain(FIRST_TASK..start);
     all.find(|it| is_usable(u32::from(*it)) && !taken.contains(it))
+}
+
+/// The number of a service's replica. It derives from the name, so it is the same after each start.
+pub fn stable_task_number(name: &str, taken: &BTreeSet<u16>) -> Option<u16> {
+    let start = from_hash(name.as_bytes(), BLOCK_SIZE.into()).next()?;
+    next_task_number(u16::try_from(start).ok()?, taken)
 }
 
 impl FromStr for Range {
@@ -196,15 +271,39 @@ pub fn block_owners<'a>(
     wishes.into_iter().rev().map(|(_, node, block)| (block, node)).collect()
 }
 
-/// The block that `node` should state: its present one unless another node owns that.
-pub fn choose_block(range: Range, node: NodeId, owners: &BTreeMap<u32, NodeId>) -> Option<u32> {
+/// The block that `node` should state: its present one, unless another node owns that or it overlaps
+/// a member's network.
+pub fn choose_block(
+    range: Range,
+    node: NodeId,
+    owners: &BTreeMap<u32, NodeId>,
+    excluded: &[Ipv4Net],
+) -> Option<u32> {
     let own = owners.iter().find(|(_, owner)| **owner == node).map(|(block, _)| *block);
-    own.or_else(|| from_hash(node.as_bytes(), range.blocks()).find(|it| !owners.contains_key(it)))
+    let free = from_hash(node.as_bytes(), range.blocks()).filter(|it| !owners.contains_key(it));
+    own.into_iter().chain(free).find(|block| !range.is_excluded(*block, excluded))
 }
 
 impl State {
     pub fn overlay_settings(&self) -> OverlaySettings {
         self.value(&OverlaySettings::object()).unwrap_or_default()
+    }
+
+    pub fn floating_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.values(Kind::Overlay).map(|(_, FloatingAddress { address })| address)
+    }
+
+    /// The parts of the range that members reach without Starling: their hosts' routes, and the /24
+    /// around each of their addresses.
+    pub fn excluded_networks(&self, range: Range) -> Vec<Ipv4Net> {
+        let addresses = self.nodes().flat_map(|(_, card)| &card.addresses);
+        let around = addresses.filter_map(|address| {
+            Ipv4Net::new(address.strip_prefix("/ip4/")?.split('/').next()?.parse().ok()?, 24).ok()
+        });
+        let routes = self.overlay_cards().flat_map(|(_, card)| card.networks.iter().copied());
+        let all = around.chain(routes).filter(|network| range.can_exclude(network));
+        let all: BTreeSet<_> = all.map(|network| network.trunc()).collect();
+        all.into_iter().take(NETWORKS_MAX).collect()
     }
 
     /// The members that take part in the overlay.
@@ -229,25 +328,41 @@ mod tests {
             port: 0,
             block: Some(1),
             since: WallTime(since),
+            networks: Vec::new(),
+            floating: Vec::new(),
         };
         let (early, late) = ((NodeId::new([9; 32]), card(1)), (NodeId::new([1; 32]), card(2)));
         for order in [[&early, &late], [&late, &early]] {
             let owners = block_owners(range, order.into_iter().map(|(node, it)| (*node, it)));
-            assert_eq!(choose_block(range, early.0, &owners), Some(1));
-            assert!(matches!(choose_block(range, late.0, &owners), Some(0 | 2)));
+            assert_eq!(choose_block(range, early.0, &owners, &[]), Some(1));
+            assert!(matches!(choose_block(range, late.0, &owners, &[]), Some(0 | 2)));
         }
         let full = (0..3).map(|block| (block, early.0)).collect();
-        assert_eq!(choose_block(range, late.0, &full), None);
+        assert_eq!(choose_block(range, late.0, &full, &[]), None);
     }
 
     #[test]
     fn service_addresses_are_distinct_and_lie_above_the_node_blocks() {
         let (range, mut taken) = (range("10.0.0.0/20"), BTreeSet::new());
-        while let Some(address) = range.service_address("default/db", &taken) {
+        while let Some(address) = range.service_address("default/db", &taken, &[]) {
             assert!(address > range.address(2, 1023) && address < Ipv4Addr::new(10, 0, 16, 0));
             assert!(taken.insert(address));
         }
         assert_eq!(taken.len(), 4 * 254);
+    }
+
+    #[test]
+    fn blocks_and_service_addresses_avoid_the_networks_of_members() {
+        let (range, node) = (range("10.0.0.0/20"), NodeId::new([1; 32]));
+        let excluded =
+            ["10.0.1.0/24", "10.0.11.128/25", "10.0.12.0/23"].map(|it| it.parse().expect("valid"));
+        for own in 0..3 {
+            assert_eq!(choose_block(range, node, &[(own, node)].into(), &excluded), Some(1));
+        }
+        for name in 0..100 {
+            let address = range.service_address(&name.to_string(), &BTreeSet::new(), &excluded);
+            assert!(address > Some(Ipv4Addr::new(10, 0, 14, 0)));
+        }
     }
 
     #[test]

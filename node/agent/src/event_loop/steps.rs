@@ -489,7 +489,7 @@ impl Running {
                 Vec::new()
             }
             Question::Framework(input) => vec![Input::Framework(input)],
-            Question::OverlayPort(port) => vec![Input::OverlayPort(port)],
+            Question::Overlay(report) => vec![Input::Overlay(report)],
             Question::Held(task, paused) => {
                 let id = self.tasks.get(&task).cloned();
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()

@@ -193,8 +193,7 @@ async fn store(
 }
 
 async fn account(manager: &NetworkManager, settings: &OverlaySettings) -> Result<Account, Failure> {
-    let name = account_object(settings);
-    let wanted = name.clone();
+    let wanted = account_object(settings);
     if let Some(known) = manager.agent.store.look(move |core, _| stored(core, &wanted)).await? {
         let bytes = known
             .plaintext(Kind::Acme, &manager.agent.facts.key)
@@ -202,6 +201,21 @@ async fn account(manager: &NetworkManager, settings: &OverlaySettings) -> Result
         let known: StoredAccount = serde_json::from_slice(&bytes)?;
         return Ok(client(settings)?.from_credentials(known.credentials).await?);
     }
+    register(manager, settings).await
+}
+
+/// Whether the CA has deleted or deactivated the account (RFC 8555, 6.2 and 7.3.6).
+fn is_forgotten(error: &instant_acme::Error) -> bool {
+    let instant_acme::Error::Api(problem) = error else { return false };
+    let kind =
+        problem.r#type.as_deref().and_then(|kind| kind.strip_prefix("urn:ietf:params:acme:error:"));
+    matches!(kind, Some("accountDoesNotExist" | "unauthorized"))
+}
+
+async fn register(
+    manager: &NetworkManager,
+    settings: &OverlaySettings,
+) -> Result<Account, Failure> {
     let contact = settings.acme_email.as_ref().map(|it| format!("mailto:{it}"));
     let contact = Vec::from_iter(contact.as_deref());
     let request = NewAccount {
@@ -213,7 +227,7 @@ async fn account(manager: &NetworkManager, settings: &OverlaySettings) -> Result
         client(settings)?.create(&request, settings.acme_directory.clone(), None).await?;
     store(
         manager,
-        name,
+        account_object(settings),
         &StoredAccount { thumbprint: account.key_thumbprint().to_owned(), credentials },
     )
     .await?;
@@ -225,9 +239,15 @@ async fn order(
     settings: &OverlaySettings,
     host: &str,
 ) -> Result<(), Failure> {
-    let account = account(manager, settings).await?;
+    let names = [Identifier::Dns(host.to_owned())];
+    let request = NewOrder::new(&names);
+    let mut order = match account(manager, settings).await?.new_order(&request).await {
+        Err(error) if is_forgotten(&error) => {
+            register(manager, settings).await?.new_order(&request).await?
+        }
+        order => order?,
+    };
     sleep(SPREAD_FOR).await;
-    let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Pending {

@@ -105,6 +105,7 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
         || !changes.objects.iter().all(is_document)
         || changes.documents.iter().any(|(name, _)| COLLECTIONS.contains(&name.collection))
         || directory.services.is_empty()
+        || !directory.excluded.is_empty()
     {
         return None;
     }
@@ -114,6 +115,9 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
         replicas(core, |job| changes.jobs.contains(job), &settings, &blocks, &attachments);
     let mut is_changed = directory.has_tasks == core.allocations().is_empty()
         || !directory.outside_access.is_empty();
+    let plain_ports = super::ports::local_plain_ports(core);
+    is_changed |=
+        std::mem::replace(&mut directory.plain_ports, plain_ports) != directory.plain_ports;
     for job in &changes.jobs {
         is_changed |= update_job(
             directory,
@@ -147,10 +151,11 @@ fn update_job(
     if old.is_none() && !is_listed && networking.is_none_or(|wanted| wanted.routes.is_empty()) {
         return Some(false);
     }
-    let address = directory
-        .settings
-        .subnet
-        .service_address(&reference(&spec.namespace, &spec.name), &BTreeSet::new())?;
+    let address = directory.settings.subnet.service_address(
+        &reference(&spec.namespace, &spec.name),
+        &BTreeSet::new(),
+        &[],
+    )?;
     let is_related = |other: &Entry| {
         (other.name == spec.name && other.namespace == spec.namespace)
             || are_close(other.address, address)

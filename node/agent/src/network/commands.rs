@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::DEFAULT_NETWORK;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{NetworkSettings, OverlaySettings};
-use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec, reference};
+use gossip_core::spec::DEFAULT_NAMESPACE;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
     RouteView, ServiceView,
@@ -204,6 +204,12 @@ impl NetworkManager {
         ack: Ack,
         request: ConfigureOverlay,
     ) -> Result<Accepted, ServiceError> {
+        let asked = request.clone();
+        let check = move |reader: Reader<'_>| {
+            let new = asked.over(reader.core.state().overlay_settings());
+            super::ports::check_proxy_ports(reader, &new.map_err(ServiceError::invalid)?)
+        };
+        self.agent.store.read(check).await??;
         let change = move |core: &Core| {
             let new = request
                 .clone()
@@ -303,82 +309,4 @@ fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> Se
         name: entry.name,
         namespace: entry.namespace,
     }
-}
-
-/// Refuses an ingress port or a route that another job has.
-pub(crate) async fn check_conflicts(
-    manager: &NetworkManager,
-    spec: &JobSpec,
-) -> Result<(), ServiceError> {
-    let Some(container) = container(spec) else { return Ok(()) };
-    if !container.networking.addresses.is_empty() {
-        let (spec, own) = (spec.clone(), container.networking.clone());
-        manager
-            .agent
-            .store
-            .look(move |core, _| super::subnets::check_addresses(core, &spec, &own))
-            .await??;
-    }
-    check_entrances(
-        manager,
-        (&spec.namespace, &spec.name, false),
-        &container.networking,
-        spec.confined,
-    )
-    .await
-}
-
-/// The same for a name in a namespace. `selects` is set for that of a Kubernetes Service.
-pub(crate) async fn check_entrances(
-    manager: &NetworkManager,
-    (namespace, name, selects): (&str, &str, bool),
-    wanted: &gossip_core::container::Networking,
-    hides_others: bool,
-) -> Result<(), ServiceError> {
-    if wanted.ingress.is_empty() && wanted.routes.is_empty() {
-        return Ok(());
-    }
-    let directory = manager.agent.store.read(Directory::of).await?;
-    let taken = |what: String, by: &str| {
-        let complaint = Complaint::new("port_taken", format!("{what} is in use"))
-            .because(format!("{by} has it"));
-        Err(ServiceError::conflict(
-            complaint.hint("`starling network services` lists ingress ports and routes"),
-        ))
-    };
-    let proxy_ports = [directory.settings.http_port, directory.settings.https_port];
-    let is_proxy_port =
-        |it: &&gossip_core::container::IngressPort| !it.udp && proxy_ports.contains(&it.published);
-    let others = directory.services.iter().filter(|it| {
-        it.namespace != namespace || it.name != name || it.selection.is_some() != selects
-    });
-    for other in others {
-        let name = match hides_others && other.namespace != namespace {
-            true => "another namespace".to_owned(),
-            false => reference(&other.namespace, &other.name),
-        };
-        let same = |it: &&gossip_core::container::IngressPort| {
-            other.ingress.iter().any(|old| (old.published, old.udp) == (it.published, it.udp))
-        };
-        let clash = wanted
-            .ingress
-            .iter()
-            .find(|it| same(it) || (is_proxy_port(it) && !other.routes.is_empty()));
-        if let Some(port) =
-            clash.or(other.ingress.iter().find(|it| is_proxy_port(it) && !wanted.routes.is_empty()))
-        {
-            return taken(format!("ingress port {}", port.published), &name);
-        }
-        for (old, _) in &other.routes {
-            let is_foreign = other.namespace != namespace && old.host != "*";
-            if wanted
-                .routes
-                .iter()
-                .any(|it| it.host == old.host && (is_foreign || it.path == old.path))
-            {
-                return taken(format!("the route {}{}", old.host, old.path), &name);
-            }
-        }
-    }
-    Ok(())
 }

@@ -13,7 +13,7 @@ use gossip_core::health::HealthState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, ObjectName};
-use gossip_core::overlay::{BLOCK_PREFIX, OverlaySettings};
+use gossip_core::overlay::{BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
 use runtime::net::Subnet;
 use runtime::net::overlay::{FixedRange, Readiness};
@@ -21,7 +21,7 @@ use starling_core::Core;
 
 use super::attachments::Attachments;
 use super::catch_all::Exclusions;
-use super::{Leaving, acme};
+use super::{Leaving, acme, floating, ports};
 use crate::objects::StoredValue;
 use crate::store::{Addresses, Reader};
 
@@ -29,8 +29,14 @@ use crate::store::{Addresses, Reader};
 pub(super) struct Directory {
     pub(super) settings: OverlaySettings,
     pub(super) own_block: Option<u32>,
-    /// The tunnel's port on this node's card.
-    pub(super) own_port: Option<u16>,
+    /// Whether this node has none, although one is free.
+    pub(super) awaits_block: bool,
+    /// What this node's card says now.
+    pub(super) own_report: Option<OverlayReport>,
+    /// The members' own networks inside the range.
+    pub(super) excluded: Vec<Ipv4Net>,
+    pub(super) plain_ports: BTreeSet<(runtime::Protocol, u16)>,
+    pub(super) floating: floating::Addresses,
     pub(super) has_tasks: bool,
     pub(super) peers: Vec<Member>,
     /// The oldest comes first.
@@ -142,13 +148,21 @@ impl Directory {
             })
         };
         let attachments = Attachments::of(reader);
-        let services = services(reader, &settings, &blocks, &attachments);
+        let excluded = state.excluded_networks(settings.subnet);
+        let services = services(reader, (&settings, &excluded), &blocks, &attachments);
+        let own = state.node(&me).and_then(|card| card.overlay.as_deref());
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
         Self {
             exclusions: Exclusions::of(reader, &services),
             own_block: blocks.get(&me).copied(),
-            own_port: state.node(&me).and_then(|it| Some(it.overlay.as_ref()?.port)),
+            awaits_block: !blocks.contains_key(&me)
+                && !state.is_out(&me)
+                && own.is_none_or(|card| card.block.is_some()),
+            own_report: own.map(OverlayCard::report),
+            excluded,
+            plain_ports: ports::local_plain_ports(core),
+            floating: floating::Addresses::of(core),
             has_tasks: !core.allocations().is_empty(),
             outside_access: attachments.outside_access(core),
             peers: blocks.iter().filter(|_| !services.is_empty()).filter_map(member).collect(),
@@ -224,7 +238,7 @@ pub(super) fn replicas(
 
 fn services(
     reader: Reader<'_>,
-    settings: &OverlaySettings,
+    (settings, excluded): (&OverlaySettings, &[Ipv4Net]),
     blocks: &BTreeMap<NodeId, u32>,
     attachments: &Attachments,
 ) -> Vec<Entry> {
@@ -241,7 +255,8 @@ fn services(
         let Some((_, spec)) = state.spec_of(&job) else { continue };
         let name = reference(&spec.namespace, &spec.name);
         if !places.contains_key(&name) {
-            let Some(address) = settings.subnet.service_address(&name, &taken.addresses) else {
+            let Some(address) = settings.subnet.service_address(&name, &taken.addresses, excluded)
+            else {
                 continue;
             };
             taken.addresses.insert(address);
@@ -261,7 +276,7 @@ fn services(
             entry.take_entrances(core, &container.networking, &mut taken);
         }
     }
-    let selectors = super::selectors::entries(reader, settings, &all, &mut taken);
+    let selectors = super::selectors::entries(reader, (settings, excluded), &all, &mut taken);
     all.extend(selectors);
     all
 }

@@ -74,6 +74,11 @@ pub(super) fn of(
             .collect(),
         ingress: ingress(directory, certificates, &manager.agent.facts.key),
         has_tasks: directory.has_tasks,
+        excluded: (directory.excluded.iter())
+            .map(|network| runtime::net::Subnet::around(network.addr(), network.prefix_len()))
+            .collect(),
+        plain_ports: directory.plain_ports.clone(),
+        floating: directory.floating.plan(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The directory's entries for Kubernetes Services, with the routes of their Ingresses. Pure.
 
 use gossip_core::container::{IngressPort, Networking, Route};
-use gossip_core::overlay::OverlaySettings;
+use gossip_core::overlay::{Ipv4Net, OverlaySettings};
 use runtime::net::overlay::Selection;
 use runtime::{Protocol, Publish};
 use starling_api::frameworks::document::{Collection, Content};
@@ -13,7 +13,7 @@ use crate::store::Reader;
 /// `jobs` are the entries of the jobs, which have the first claim to ports and routes.
 pub(super) fn entries(
     Reader { core, documents, .. }: Reader<'_>,
-    settings: &OverlaySettings,
+    (settings, excluded): (&OverlaySettings, &[Ipv4Net]),
     jobs: &[Entry],
     taken: &mut Taken,
 ) -> Vec<Entry> {
@@ -31,10 +31,11 @@ pub(super) fn entries(
     ingresses.sort_by_cached_key(|(document, created, _)| (*created, document.object().id()));
     for (document, service) in all {
         let (namespace, name) = (document.namespace.as_str(), document.name.as_str());
-        let Some(address) = settings
-            .subnet
-            .service_address(&format!("{namespace}/service/{name}"), &taken.addresses)
-        else {
+        let Some(address) = settings.subnet.service_address(
+            &format!("{namespace}/service/{name}"),
+            &taken.addresses,
+            excluded,
+        ) else {
             continue;
         };
         taken.addresses.insert(address);

@@ -30,7 +30,8 @@ impl Cluster {
         let range = self.state.overlay_settings().subnet;
         let others = self.state.overlay_cards().filter(|(node, _)| *node != self.me);
         let owners = overlay::block_owners(range, others.chain([(self.me, &*own)]));
-        let block = overlay::choose_block(range, self.me, &owners);
+        let block =
+            overlay::choose_block(range, self.me, &owners, &self.state.excluded_networks(range));
         let is_change = block != own.block;
         if is_change {
             (own.block, own.since) = (block, now.wall);
@@ -38,9 +39,10 @@ impl Cluster {
         is_change
     }
 
-    pub(crate) fn set_overlay_port(&mut self, port: u16, out: &mut Outbox) {
-        if let Some(own) = self.card.overlay.as_mut().filter(|it| it.port != port) {
-            own.port = port;
+    pub(crate) fn report_overlay(&mut self, report: overlay::OverlayReport, out: &mut Outbox) {
+        if let Some(own) = self.card.overlay.as_mut().filter(|it| it.report() != report) {
+            (own.port, own.networks, own.floating) =
+                (report.port, report.networks, report.floating);
             self.publish_card(out);
         }
     }
@@ -71,6 +73,7 @@ impl Cluster {
             self.card.reservations.clone_from(&before.reservations);
             if let (Some(own), Some(before)) = (&mut self.card.overlay, &before.overlay) {
                 (own.block, own.since) = (before.block, before.since);
+                (own.networks, own.floating) = (before.networks.clone(), before.floating.clone());
                 own.port = if own.port == 0 { before.port } else { own.port };
             }
         }

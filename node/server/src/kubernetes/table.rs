@@ -93,6 +93,7 @@ fn cells(resource: Resource, object: &Value) -> Vec<(&'static str, String)> {
             vec![
                 ("Type", text(&spec["type"])),
                 ("Cluster-IP", text(&spec["clusterIP"])),
+                ("External-IP", list(&status["loadBalancer"]["ingress"], &|it| text(&it["ip"]))),
                 ("Port(s)", list(&spec["ports"], &port)),
             ]
         }

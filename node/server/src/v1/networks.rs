@@ -10,7 +10,8 @@ use starling_agent::service::sessions::upgraded;
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::network::{
-    ConfigureOverlay, CreateNetwork, ForwardQuery, NetworkView, OverlayView, ServiceView,
+    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, ForwardQuery, NetworkView,
+    OverlayView, ServiceView,
 };
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::Accepted;
@@ -30,6 +31,11 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/services", list_services)
             .query::<PageQuery>()
             .returns::<Page<ServiceView>>(),
+        Route::get("/v1/addresses", list_addresses)
+            .query::<PageQuery>()
+            .returns::<Page<AddressView>>(),
+        change(Route::post("/v1/addresses", add_address).body::<AddAddress>(Role::Admin)),
+        change(Route::delete("/v1/addresses/{address}", remove_address)),
         Route::get("/v1/overlay", inspect_overlay).returns::<OverlayView>(),
         change(Route::post("/v1/overlay", configure_overlay).body::<ConfigureOverlay>(Role::Admin)),
         Route::get("/v1/tasks/{task}/forward", forward_port).query::<ForwardQuery>(),
@@ -77,6 +83,33 @@ async fn list_services(
     Query(page): Query<PageQuery>,
 ) -> Result<Json<Page<ServiceView>>, ServiceError> {
     Ok(Json(page.select(service.list_services(&principal).await?)))
+}
+
+async fn list_addresses(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page<AddressView>>, ServiceError> {
+    Ok(Json(page.select(service.list_addresses(&principal).await?)))
+}
+
+async fn add_address(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(query): Query<AckQuery>,
+    body: Result<Json<AddAddress>, JsonRejection>,
+) -> Result<Json<Accepted>, ServiceError> {
+    let request = decode(body, ErrorKind::Invalid, "bad_address", "invalid address")?;
+    service.add_address(&principal, query.ack, request).await.map(Json)
+}
+
+async fn remove_address(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(address): Path<String>,
+    Query(query): Query<AckQuery>,
+) -> Result<Json<Accepted>, ServiceError> {
+    service.remove_address(&principal, &address, query.ack).await.map(Json)
 }
 
 async fn inspect_overlay(

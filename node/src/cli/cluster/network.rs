@@ -13,6 +13,7 @@ use starling_api::text::segment;
 use starling_api::types::Complaint;
 use starling_core::view::Listing;
 
+use super::addresses::{self, AddressCommand};
 use crate::cli::errors::Failed;
 use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
@@ -58,6 +59,9 @@ pub(crate) enum NetworkCommand {
     },
     /// List service names, addresses, ingress ports and routes
     Services,
+    /// Manage floating addresses, which move to another node when their holder fails
+    #[command(subcommand, after_help = addresses::ABOUT)]
+    Address(AddressCommand),
     /// Show this node's tunnel and its paths to the other nodes
     Status,
     /// Change the network settings of the whole cluster
@@ -125,6 +129,7 @@ pub(crate) async fn run(
             let name = |it: &ServiceView| reference(&it.namespace, &it.name);
             out.listing(&client.get("/v1/services").await?, name, services)?;
         }
+        NetworkCommand::Address(command) => addresses::run(command, client, out).await?,
         NetworkCommand::Status => match client.get("/v1/overlay").await? {
             answer if out.format == Format::Json => out.json(answer.bytes())?,
             answer => status(answer.parse()?, out)?,

@@ -19,11 +19,13 @@ pub(super) struct Held {
     pub(super) spoken: BTreeSet<Protocol>,
     /// Somebody is taking it off.
     pub(super) leaving: bool,
+    /// Its veth is down on purpose.
+    pub(super) is_disconnected: bool,
 }
 
 impl Held {
     pub(super) fn new(address: Ipv4Addr) -> Self {
-        Self { address, spoken: BTreeSet::new(), leaving: false }
+        Self { address, spoken: BTreeSet::new(), leaving: false, is_disconnected: false }
     }
 }
 
@@ -94,7 +96,8 @@ impl State {
                 .cable_number(&link.name)
                 .filter(|number| subnet.number(subnet.nth(*number)) == *number);
             if let (Some(number), Some(task)) = (number, alias_task(&link.alias)) {
-                self.held.insert(task.to_owned(), Held::new(subnet.nth(number)));
+                let held = Held { is_disconnected: !link.is_up, ..Held::new(subnet.nth(number)) };
+                self.held.insert(task.to_owned(), held);
                 self.last = self.last.max(number);
                 self.isolates |= link.group == isolation::GROUP;
                 // Somebody removed the bridge under it, and this one is new.

@@ -1,9 +1,10 @@
 //! The network daemon's process: how it starts, what wakes it, and when it exits.
 //!
 //! It reads its configuration from standard input. It closes standard output once it serves, or
-//! writes there why it cannot. Its main thread and all later ones are in the router namespace; one
-//! earlier thread stays in the host's, for DNS forwarding.
+//! writes there why it cannot. Its main thread and all later ones are in the router namespace; two
+//! earlier threads stay in the host's, for DNS forwarding and for floating addresses.
 
+mod balancer;
 mod network;
 
 use std::fs::File;
@@ -23,6 +24,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::MissedTickBehavior;
 
 use self::network::Network;
+use super::floating::FloatingAddresses;
 use super::links::PROBE_EVERY;
 use super::plan::{Config, Request};
 use super::tunnel;
@@ -35,6 +37,9 @@ pub(super) const SOCKET: &str = "network.sock";
 
 /// How long a node without tasks keeps relaying and serving ingress after its agent has gone.
 const ALONE_FOR: Duration = Duration::from_secs(60);
+
+/// For the release of its floating addresses, before it exits.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -61,10 +66,16 @@ fn start(path: &Path) -> Result<(), Failure> {
         .thread_name("resolver")
         .enable_all()
         .build()?;
+    let floating = FloatingAddresses::start()?;
     sys::clone::unshare(UnshareFlags::NEWNET)?;
     Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let network =
-            Network::start(config, (&mut host_links, socket), Handle::clone(host.handle())).await?;
+        let network = Network::start(
+            config,
+            (&mut host_links, socket),
+            Handle::clone(host.handle()),
+            floating,
+        )
+        .await?;
         let listener = listen(&dir)?;
         rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
         serve(network, &listener, &dir).await;
@@ -97,10 +108,17 @@ async fn serve(mut network: Network, listener: &UnixListener, dir: &OwnedFd) {
                 network.tick();
                 if agent.is_some() {
                     last_seen = Instant::now();
-                } else if rustix::fs::statat(dir, SOCKET, AtFlags::empty()).is_err()
-                    || (!network.has_tasks() && last_seen.elapsed() > ALONE_FOR)
-                {
+                    // The agent starts a new daemon.
+                    if network.has_lost_tunnel() {
+                        return;
+                    }
+                } else if rustix::fs::statat(dir, SOCKET, AtFlags::empty()).is_err() {
                     return;
+                } else if last_seen.elapsed() > ALONE_FOR {
+                    network.release_addresses();
+                    if !network.has_tasks() && last_seen.elapsed() > ALONE_FOR + RELEASE_TIME {
+                        return;
+                    }
                 }
             }
             Ok((stream, _)) = listener.accept() => agent = Some(BufReader::new(stream).lines()),

@@ -4,9 +4,11 @@
 //! Invariant: each client address has a bounded number of open queries and connections, and each of
 //! those ends after a timeout.
 
+mod forwarder;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -17,14 +19,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::forwarder::Forwarder;
 use super::names::{Names, Reply};
 use crate::container::Protocol;
 use crate::net::files::name_servers;
 
 const PORT: u16 = 53;
 const UDP_BYTES: usize = 4096;
-const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
-const UPSTREAMS_MAX: usize = 3;
+const ACCEPT_PAUSE: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Forwarded queries and TCP connections of one client, and of all together.
 const OPEN_PER_CLIENT: usize = 128;
@@ -35,12 +37,13 @@ pub(super) struct Server {
     names: watch::Receiver<Arc<Names>>,
     /// A runtime whose threads are in the host's namespace.
     host: Handle,
+    forwarder: Forwarder,
     open: Arc<Mutex<BTreeMap<IpAddr, Weak<()>>>>,
 }
 
 impl Server {
     pub(super) fn new(names: watch::Receiver<Arc<Names>>, host: Handle) -> Self {
-        Self { names, host, open: Arc::default() }
+        Self { names, host, forwarder: Forwarder::default(), open: Arc::default() }
     }
 
     pub(super) async fn listen(&self, address: Ipv4Addr, work: &mut JoinSet<()>) -> io::Result<()> {
@@ -64,6 +67,20 @@ impl Server {
         self.names.borrow().reply(from, query, protocol)
     }
 
+    /// Asks these servers, or else the host's.
+    async fn forward(
+        &self,
+        mut servers: Vec<IpAddr>,
+        query: &[u8],
+        protocol: Protocol,
+    ) -> Option<Vec<u8>> {
+        if servers.is_empty() {
+            servers = name_servers(&crate::net::resolvers::forwarded_resolv_conf());
+        }
+        let servers: Vec<_> = servers.into_iter().map(|server| (server, PORT).into()).collect();
+        self.forwarder.forward(&servers, query, protocol).await
+    }
+
     async fn serve_udp(self, socket: Arc<UdpSocket>) {
         let (mut buffer, mut work) = ([0; UDP_BYTES], JoinSet::new());
         loop {
@@ -77,9 +94,10 @@ impl Server {
                         continue;
                     };
                     let (socket, query) = (Arc::clone(&socket), buffer[..length].to_vec());
+                    let server = self.clone();
                     let relay = async move {
                         let answer =
-                            forward(servers, query, Protocol::Udp).await.unwrap_or(failure);
+                            server.forward(servers, &query, Protocol::Udp).await.unwrap_or(failure);
                         let _ = socket.send_to(&answer, from).await;
                         drop(token);
                     };
@@ -94,7 +112,7 @@ impl Server {
         let mut work = JoinSet::new();
         loop {
             let Ok((stream, from)) = listener.accept().await else {
-                tokio::time::sleep(UPSTREAM_TIMEOUT).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             while work.try_join_next().is_some() {}
@@ -116,7 +134,7 @@ impl Server {
         let answer = match self.reply(from, &query, Protocol::Tcp) {
             Reply::Answer(answer) => answer,
             Reply::Forward(servers, failure) => {
-                forward(servers, query, Protocol::Tcp).await.unwrap_or(failure)
+                self.forward(servers, &query, Protocol::Tcp).await.unwrap_or(failure)
             }
             Reply::Ignore => return Err(io::ErrorKind::InvalidData.into()),
         };
@@ -133,37 +151,4 @@ async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
-}
-
-/// The answer of the first server that gives one.
-async fn forward(mut servers: Vec<IpAddr>, query: Vec<u8>, protocol: Protocol) -> Option<Vec<u8>> {
-    if servers.is_empty() {
-        servers = name_servers(&crate::net::resolvers::forwarded_resolv_conf());
-    }
-    for server in servers.into_iter().take(UPSTREAMS_MAX) {
-        if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, ask(server, &query, protocol)).await {
-            return Some(answer);
-        }
-    }
-    None
-}
-
-async fn ask(server: IpAddr, query: &[u8], protocol: Protocol) -> io::Result<Vec<u8>> {
-    if protocol == Protocol::Tcp {
-        let mut stream = TcpStream::connect((server, PORT)).await?;
-        write_message(&mut stream, query).await?;
-        return read_message(&mut stream).await;
-    }
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect((server, PORT)).await?;
-    socket.send(query).await?;
-    loop {
-        let mut answer = Vec::with_capacity(UDP_BYTES);
-        socket.recv_buf(&mut answer).await?;
-        if answer.get(..2) == query.get(..2) {
-            return Ok(answer);
-        }
-    }
 }

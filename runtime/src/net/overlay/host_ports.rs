@@ -36,8 +36,12 @@ impl HostPorts {
             wanted.insert((Protocol::Tcp, port), (UPLINK_TASK.to_owned(), publish));
         }
         for service in plan.services.iter().filter(|service| !service.ingress.is_empty()) {
-            let direct = match &service.replicas[..] {
-                [only] if only.is_direct && status.pool.contains(&only.address) => {
+            let serving = service.replicas.iter().filter(|it| status.pool.contains(&it.address));
+            let direct = match serving.collect::<Vec<_>>()[..] {
+                [only]
+                    if only.is_direct
+                        && service.replicas.iter().all(|other| other.index == only.index) =>
+                {
                     task_at(only.address)
                 }
                 _ => None,
@@ -54,6 +58,14 @@ impl HostPorts {
                     .map_or((UPLINK_TASK.to_owned(), routed), |task| (task, port.clone()));
                 wanted.insert((port.protocol, port.host_port), target);
             }
+        }
+        for ((protocol, port), _) in wanted.extract_if(.., |key, _| plan.plain_ports.contains(key))
+        {
+            status.closed.insert((protocol, port));
+            status.warnings.push(format!(
+                "ingress is closed on this node: a task publishes port {port}/{protocol} itself; \
+                 fix: give one of the jobs another port"
+            ));
         }
         self.0.retain(|key, (task, held, _)| {
             wanted.get(key).is_some_and(|new| (&new.0, &new.1) == (task, held))

@@ -6,6 +6,7 @@ mod idle;
 mod limit;
 mod proxy;
 mod routes;
+mod upstream;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -32,7 +33,7 @@ use self::proxy::{Client, Proxy};
 pub use self::routes::check_certificate;
 use self::routes::{Certificates, Routes};
 use super::plan::Ingress;
-use super::pools::Pools;
+use super::pools::{Pools, Unreachable};
 
 const BACKLOG: u32 = 1024;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -46,6 +47,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Listeners {
     runtime: Option<Runtime>,
     routes: watch::Sender<Arc<Routes>>,
+    unreachable: watch::Sender<Unreachable>,
     slots: Slots,
     /// By port, and whether it speaks TLS.
     open: BTreeMap<(u16, bool), AbortHandle>,
@@ -54,11 +56,23 @@ pub(super) struct Listeners {
 impl Listeners {
     pub(super) fn new() -> Self {
         let (routes, slots) = (watch::Sender::default(), Slots::default());
-        Self { runtime: None, routes, slots, open: BTreeMap::new() }
+        Self {
+            runtime: None,
+            routes,
+            unreachable: watch::Sender::default(),
+            slots,
+            open: BTreeMap::new(),
+        }
     }
 
     /// Requests in progress are not affected. Returns warnings.
-    pub(super) fn update(&mut self, ingress: &Ingress, pools: &Pools) -> Vec<String> {
+    pub(super) fn update(
+        &mut self,
+        ingress: &Ingress,
+        pools: &Pools,
+        down: Unreachable,
+    ) -> Vec<String> {
+        self.unreachable.send_if_modified(|known| std::mem::replace(known, down) != *known);
         let (routes, mut warnings) = Routes::new(ingress, pools, &self.routes.borrow());
         self.routes.send_replace(Arc::new(routes));
         let wanted = ingress.listeners();
@@ -91,7 +105,7 @@ impl Listeners {
             .then(|| acceptor(self.routes.subscribe()))
             .transpose()
             .map_err(io::Error::other)?;
-        let proxy = Arc::new(Proxy::new(self.routes.subscribe()));
+        let proxy = Arc::new(Proxy::new(self.routes.subscribe(), self.unreachable.subscribe()));
         let task = runtime.spawn(accept(listener, tls, proxy, self.slots.clone()));
         self.open.insert((port, is_tls), task.abort_handle());
         Ok(())

@@ -22,6 +22,8 @@ const PROBES_MISSED: u32 = 6;
 /// Handshakes with a silent node back off to WireGuard's own retry interval.
 const DIAL_FIRST: Duration = Duration::from_secs(1);
 const DIAL_MAX: Duration = Duration::from_secs(5);
+/// Once the pause is this long, each dial starts from a clean state.
+const RESET_FROM: Duration = Duration::from_secs(3);
 
 /// The tunnel's MTU on a path of 1,500 bytes, with room for an IPv6 header.
 pub(super) const MTU: u16 = 1420;
@@ -77,6 +79,9 @@ pub(super) enum Action {
     Send(Subnet, Probe),
     /// Start a handshake.
     Dial(Subnet),
+    /// Forget the peer's handshakes. WireGuard ignores one with an older timestamp than the last, as
+    /// from a host whose clock went back.
+    Reset(Subnet),
 }
 
 #[derive(Debug)]
@@ -170,6 +175,7 @@ impl Links {
             } else if peer.dial.is_none_or(|(due, _)| now >= due) {
                 let pause = peer.dial.map_or(DIAL_FIRST, |(_, pause)| pause);
                 peer.dial = Some((now + pause, (pause * 3 / 2).min(DIAL_MAX)));
+                actions.extend((pause >= RESET_FROM).then_some(Action::Reset(block)));
                 actions.push(Action::Dial(block));
             }
             actions.push(Action::Send(block, probe));

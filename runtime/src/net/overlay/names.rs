@@ -22,7 +22,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::DOMAIN;
 use super::plan::{Plan, Replica, Service};
-use super::pools::Pools;
+use super::pools::{Pools, Unreachable};
 use crate::container::Protocol;
 use crate::net::Subnet;
 
@@ -48,6 +48,7 @@ pub struct Names {
     host: Ipv4Addr,
     plan: Arc<Plan>,
     pools: Arc<Pools>,
+    unreachable: Unreachable,
     /// Lower-case names and aliases, and the services that have them.
     services: BTreeMap<String, Vec<usize>>,
     /// Lower-case host names, with the service and the replica.
@@ -114,7 +115,19 @@ impl Names {
                 }
             }
         }
-        Self { range, host, plan, pools, services, hostnames, addresses }
+        let unreachable = Unreachable::default();
+        Self { range, host, plan, pools, unreachable, services, hostnames, addresses }
+    }
+
+    pub(super) fn without(self, unreachable: Unreachable) -> Self {
+        Self { unreachable, ..self }
+    }
+
+    /// Those on reachable nodes. If there is none, all are listed: clients would cache a denial.
+    fn live<'a>(&self, replicas: impl Iterator<Item = &'a Replica>) -> Vec<&'a Replica> {
+        let (dead, live): (Vec<_>, Vec<_>) =
+            replicas.partition(|replica| self.unreachable.contains(replica.address));
+        if live.is_empty() { dead } else { live }
     }
 
     pub fn reply(&self, from: Ipv4Addr, bytes: &[u8], protocol: Protocol) -> Reply {
@@ -144,10 +157,16 @@ impl Names {
             None => Client::Unknown,
         };
         let name = query.name.to_ascii().trim_end_matches('.').to_ascii_lowercase();
-        let is_ours = name.ends_with(&format!(".{DOMAIN}"))
-            || reversed(&name).is_some_and(|it| self.range.contains(it));
-        let linked = if let Client::Task(it) = client { it.links.get(&name) } else { None };
-        match self.records(client, linked.unwrap_or(&name), query) {
+        let is_in_range = |address| {
+            self.range.contains(address)
+                && !self.plan.excluded.iter().any(|network| network.contains(address))
+        };
+        let searched = name.strip_suffix(&format!(".{DOMAIN}"));
+        let is_ours = searched.is_some() || reversed(&name).is_some_and(is_in_range);
+        // A container's search list may have added the domain to a short name.
+        let name = searched.filter(|short| !short.contains('.')).unwrap_or(&name);
+        let linked = if let Client::Task(it) = client { it.links.get(name) } else { None };
+        match self.records(client, linked.map_or(name, String::as_str), query) {
             Some(records) => {
                 let asked = records.into_iter().filter(|it| it.record_type() == query.query_type);
                 let record = |data| Record::from_rdata(query.name.clone(), TTL, data);
@@ -234,26 +253,25 @@ impl Names {
                 return Some(self.srv(&services, |it| it.ports.iter().map(|it| it.1).collect()));
             }
             // A program may bind to its own name, or check its health through it.
-            let address = |service: &Service| match (client, &service.replicas[..]) {
-                _ if service.selection.as_ref().is_some_and(|it| it.is_headless) => {
-                    self.pools.get(&service.address).cloned().unwrap_or_default()
+            let address = |service: &Service| {
+                if service.selection.as_ref().is_some_and(|it| it.is_headless) {
+                    return self.pools.get(&service.address).cloned().unwrap_or_default();
                 }
-                (_, [only]) if client.fixed_address(only).is_some() => {
-                    Vec::from_iter(client.fixed_address(only))
-                }
-                (Client::Task(own), [only])
-                    if own.address == only.address && service.selection.is_none() =>
-                {
-                    vec![own.address]
-                }
-                _ => vec![service.address],
+                let direct = |replica: &Replica| {
+                    let is_own =
+                        matches!(client, Client::Task(own) if own.address == replica.address);
+                    client.fixed_address(replica).or(is_own.then_some(replica.address))
+                };
+                let sole = if service.is_sole() { &service.replicas[..] } else { &[] };
+                vec![sole.iter().find_map(direct).unwrap_or(service.address)]
             };
             return Some(services.into_iter().flat_map(address).map(a).collect());
         }
         let hosts = self.hostnames.get(name).into_iter().flatten().map(|it| self.replica(*it));
         let hosts = hosts.filter(|(service, _)| client.finds(service, namespace));
+        let hosts = self.live(hosts.map(|(_, replica)| replica)).into_iter();
         let hosts: BTreeSet<_> =
-            hosts.map(|(_, it)| client.fixed_address(it).unwrap_or(it.address)).collect();
+            hosts.map(|it| client.fixed_address(it).unwrap_or(it.address)).collect();
         if !hosts.is_empty() {
             return Some(hosts.into_iter().map(a).collect());
         }
@@ -277,7 +295,7 @@ impl Names {
         let (index, services) = (index.parse::<u32>().ok()?, named(name)?);
         let replicas =
             services.into_iter().flat_map(|it| &it.replicas).filter(|it| it.index == index);
-        Some(replicas.map(|it| a(it.address)).collect())
+        Some(self.live(replicas).into_iter().map(|it| a(it.address)).collect())
     }
 
     fn srv(&self, services: &[&Service], ports: impl Fn(&Service) -> Vec<u16>) -> Vec<RData> {
@@ -375,6 +393,8 @@ mod tests {
             (DB, "web", A, "10.76.0.1"),
             (DB, "WEB.shop.", A, "10.76.0.1"),
             (DB, "web.shop.svc.cluster.local", A, "10.76.0.1"),
+            (DB, "web.svc.cluster.local", A, "10.76.0.1"),
+            (DB, "nas.svc.cluster.local", A, "NXDomain"),
             (DB, "web", AAAA, "NoError"),
             (DB, "tasks.web", A, "10.64.4.1,10.64.12.1"),
             (DB, "web.2", A, "10.64.8.1"),

@@ -12,7 +12,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 5;
+const PROTOCOL: u32 = 6;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +65,32 @@ pub struct Plan {
     pub ingress: Ingress,
     /// Whether this node has tasks. Without any, the daemon exits a minute after its agent.
     pub has_tasks: bool,
+    /// The parts of the range that belong to members' own networks.
+    pub excluded: Vec<Subnet>,
+    /// The ports that this node's tasks publish themselves. Ingress leaves them alone.
+    #[serde(skip)]
+    pub plain_ports: BTreeSet<(Protocol, u16)>,
+    pub floating: Vec<Floating>,
+}
+
+/// An address that one node of its LAN holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Floating {
+    pub address: Ipv4Addr,
+    /// Otherwise this node holds it only while no other does.
+    pub is_preferred: bool,
+    /// The MAC addresses of the draining nodes, from which it is taken at once.
+    pub leaving: Vec<[u8; 6]>,
+}
+
+/// A floating address on one of this host's LANs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FloatingStatus {
+    pub address: Ipv4Addr,
+    /// This host's MAC address on that LAN.
+    pub mac: [u8; 6],
+    /// That of the machine which has the address.
+    pub holder: Option<[u8; 6]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +99,24 @@ pub struct Peer {
     pub block: Subnet,
     /// Where it may listen, the most likely first.
     pub endpoints: Vec<SocketAddr>,
+}
+
+impl Peer {
+    /// The networks in which it probably is.
+    pub(crate) fn networks(&self) -> impl Iterator<Item = Subnet> {
+        self.endpoints.iter().filter_map(|endpoint| match endpoint.ip() {
+            IpAddr::V4(address) => Some(Subnet::around(address, 24)),
+            IpAddr::V6(_) => None,
+        })
+    }
+}
+
+impl Service {
+    /// Whether it has one replica. That is listed twice while it is being replaced.
+    pub(super) fn is_sole(&self) -> bool {
+        self.selection.is_none()
+            && self.replicas.iter().all(|other| other.index == self.replicas[0].index)
+    }
 }
 
 /// A name with a virtual address and replicas.
@@ -230,6 +274,10 @@ pub struct Status {
     /// The ingress ports that something else on this host has. The agent fills this in.
     #[serde(skip)]
     pub closed: BTreeSet<(Protocol, u16)>,
+    /// The host's routes that overlap the range. The agent fills this in.
+    #[serde(skip)]
+    pub host_networks: BTreeSet<Subnet>,
+    pub floating: Vec<FloatingStatus>,
     pub warnings: Vec<String>,
 }
 

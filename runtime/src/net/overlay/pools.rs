@@ -13,6 +13,20 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// The pool of each service, by its virtual address.
 pub(super) type Pools = BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>;
 
+/// The blocks of the nodes to which there is no path.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unreachable(BTreeSet<Subnet>);
+
+impl Unreachable {
+    pub(super) fn of(links: &[Link]) -> Self {
+        Self(links.iter().filter(|link| link.via.is_none()).map(|link| link.block).collect())
+    }
+
+    pub(super) fn contains(&self, address: Ipv4Addr) -> bool {
+        self.0.first().is_some_and(|any| self.0.contains(&Subnet::around(address, any.prefix())))
+    }
+}
+
 /// Since when each replica without checks has been running.
 #[derive(Debug, Default)]
 pub(super) struct Starts(BTreeMap<Ipv4Addr, Instant>);
@@ -31,9 +45,7 @@ impl Starts {
     }
 
     pub(super) fn pools(&self, now: Instant, plan: &Plan, links: &[Link]) -> Pools {
-        let down: BTreeSet<_> =
-            links.iter().filter(|it| it.via.is_none()).map(|it| it.block).collect();
-        let prefix = down.first().map_or(0, |it| it.prefix());
+        let down = Unreachable::of(links);
         // Unreachable replicas come last: with nothing else left, a probe may just have been late.
         let rank = |it: &Replica| {
             let is_warm = self.0.get(&it.address).is_some_and(|since| now - *since >= WARM_UP);
@@ -43,7 +55,7 @@ impl Starts {
                 Readiness::Unchecked => !is_warm,
                 Readiness::Yes => false,
             };
-            Some((down.contains(&Subnet::around(it.address, prefix)), is_reserve))
+            Some((down.contains(it.address), is_reserve))
         };
         let pool = |replicas: &[Replica]| {
             let best = replicas.iter().filter_map(rank).min();

@@ -3,10 +3,11 @@
 //! Each container has a point-to-point veth, so that its address cannot be used by another one.
 //! The veth's alias records its task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::os::fd::BorrowedFd;
+use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::route::{
@@ -22,12 +23,15 @@ use crate::net::addresses::{Mac, Subnet};
 use crate::net::executor::{self, StepError, alias, alias_task};
 use crate::net::loopback::raise_loopback;
 use crate::net::plan::INSIDE;
-use crate::net::route::{self, Cable, Trait};
+use crate::net::route::{self, Cable, Host, Trait};
 use crate::net::wire::{Wire, WireError};
 
 pub(super) const TUNNEL: &str = "wg0";
 /// The router's interface on the bridge.
 pub(super) const UPLINK: &str = INSIDE;
+
+/// How often interfaces, routes and rules are compared with what they should be.
+pub(super) const AUDIT_EVERY: Duration = Duration::from_secs(4);
 
 const LOOPBACK_INDEX: u32 = 1;
 /// Added to a task's number, it gives the index of its interface without a lookup.
@@ -110,7 +114,7 @@ pub(super) fn failed(step: &str) -> impl Fn(WireError) -> StepError {
     move |source| StepError::Kernel { step: step.to_owned(), source }
 }
 
-/// Makes a router of the calling thread's new network namespace.
+/// Makes a router of the calling thread's network namespace, or restores its settings.
 pub(super) fn set_up(wire: &mut Wire, config: &Config) -> Result<(), StepError> {
     for (name, value) in SYSCTLS {
         let path = format!("/proc/sys/net/ipv4/{name}");
@@ -124,12 +128,26 @@ pub(super) fn set_up(wire: &mut Wire, config: &Config) -> Result<(), StepError> 
     Ok(())
 }
 
-/// The tasks that are plugged in, with the numbers of their addresses.
-pub(super) fn plugged(wire: &mut Wire) -> Result<BTreeMap<String, u32>, WireError> {
-    let task = |link: route::Link| {
-        Some((alias_task(&link.alias)?.to_owned(), link.index.checked_sub(FIRST_INDEX)?))
+/// The tasks whose interface is up and has its route, with the numbers of their addresses.
+pub(super) fn plugged(router: &Host, block: Subnet) -> BTreeMap<String, u32> {
+    let routes: BTreeSet<_> = router.routes.iter().map(|route| (route.by, route.to)).collect();
+    let task = |link: &route::Link| {
+        let number = link.index.checked_sub(FIRST_INDEX)?;
+        routes.get(&(Some(link.index), single(block.nth(number))))?;
+        Some((alias_task(&link.alias)?.to_owned(), number))
     };
-    Ok(route::links(wire)?.into_iter().filter_map(task).collect())
+    router.links.iter().filter_map(task).collect()
+}
+
+/// Whether the router's interface on the bridge has a link, its address and its routes.
+pub(super) fn has_uplink(router: &Host, address: Ipv4Addr) -> bool {
+    router.link(UPLINK).is_some_and(|link| {
+        let routes = || router.routes.iter().filter(|route| route.by == Some(link.index));
+        link.has_carrier
+            && router.addresses.iter().any(|own| (own.0, own.1) == (link.index, address))
+            && routes().any(|route| route.to.prefix() == 0)
+            && routes().any(|route| route.via.is_none() && route.to.contains(address))
+    })
 }
 
 /// Connects a container to the router as its `eth0`, in place of any earlier connection.
@@ -137,7 +155,7 @@ pub(super) fn plug(
     wire: &mut Wire,
     config: &Config,
     (task, number): (&str, u32),
-    fixed: &[FixedRange],
+    (fixed, excluded): (&[FixedRange], &[Subnet]),
     netns: BorrowedFd<'_>,
 ) -> Result<(), StepError> {
     if executor::is_ours(netns).map_err(StepError::Enter)? {
@@ -169,7 +187,9 @@ pub(super) fn plug(
         route::raise(&mut inside, INSIDE, &[])?;
         route::add_address(&mut inside, own, address, single(address))?;
         Route::new(single(GATEWAY), own).put(&mut inside)?;
-        Route { gateway: Some(GATEWAY), ..Route::new(config.range, own) }.put(&mut inside)?;
+        for part in config.range.without(excluded) {
+            Route { gateway: Some(GATEWAY), ..Route::new(part, own) }.put(&mut inside)?;
+        }
         route::allow_loopback_routes(&mut inside, own)?;
         let routed = |to, source| Route {
             gateway: Some(GATEWAY),

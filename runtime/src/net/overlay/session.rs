@@ -2,6 +2,7 @@
 //! router to the bridge, hold its host ports and plug containers in. All calls block.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
@@ -10,17 +11,18 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::daemon::SOCKET;
+use super::floating;
 use super::host_ports::HostPorts;
-use super::plan::{Config, FixedRange, Plan, Request, Status, Update};
-use super::router::{self, Route, UPLINK};
+use super::host_routes::HostRoutes;
+use super::plan::{Config, FixedRange, Peer, Plan, Request, Status, Update};
+use super::router::{self, AUDIT_EVERY, UPLINK};
 use crate::container::Publish;
 use crate::net::route::{self, Host};
 use crate::net::wire::Wire;
@@ -34,9 +36,6 @@ pub(crate) const UPLINK_TASK: &str = "overlay";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 const LOG: &str = "network.log";
-
-/// Lower than any route that an administrator adds for the same range.
-const ROUTE_METRIC: u32 = 1 << 20;
 
 /// A running daemon.
 #[derive(Debug)]
@@ -114,7 +113,9 @@ pub(crate) struct Session {
     ports: HostPorts,
     /// The router's address on the bridge, once the host's routes lead there.
     uplink: Option<Ipv4Addr>,
-    route_warning: Option<String>,
+    routes: HostRoutes,
+    audited: Instant,
+    uncabled: Vec<String>,
 }
 
 impl Session {
@@ -131,7 +132,8 @@ impl Session {
         };
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
         let mut wire = executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it))?;
-        let plugged = router::plugged(&mut wire).map_err(|it| chain(&it))?;
+        let router = Host::look(&mut wire).map_err(|it| chain(&it))?;
+        let plugged = router::plugged(&router, config.block);
         let (config, ports) = (config.clone(), HostPorts::default());
         Ok(Self {
             config,
@@ -143,7 +145,9 @@ impl Session {
             outdated: BTreeSet::new(),
             ports,
             uplink: None,
-            route_warning: None,
+            routes: HostRoutes::default(),
+            audited: Instant::now(),
+            uncabled: Vec::new(),
         })
     }
 
@@ -153,12 +157,16 @@ impl Session {
     }
 
     /// Ends the daemon of this directory, if there is one, and takes its router off the bridge.
-    pub(crate) fn stop(dir: &Path, bridge: Option<&Bridge>) {
+    pub(crate) fn stop(session: Option<Self>, dir: &Path, bridge: Option<&Bridge>) {
+        let floating = session.and_then(|session| session.sent).map(|plan| plan.floating);
         if let Some(bridge) = bridge {
             detach(bridge);
         }
         if let Ok(daemon) = Daemon::connect(dir) {
             daemon.stop();
+        }
+        if let Some(Err(error)) = floating.as_deref().map(floating::release) {
+            tracing::warn!(error = chain(&error), "floating addresses stay until they expire");
         }
         let _ = std::fs::remove_file(dir.join(SOCKET));
     }
@@ -207,84 +215,91 @@ impl Session {
         status.warnings.extend(ranges.filter(|range| range.address.is_some() && range.subnet.overlaps(bridge.subnet())).take(1).map(|range| {
     format!("fixed addresses in {} overlap this host's bridge and have no effect; choose another subnet", range.subnet)
 }));
+        let hidden = plan
+            .peers
+            .iter()
+            .flat_map(Peer::networks)
+            .find(|member| member.overlaps(bridge.subnet()));
+        status.warnings.extend(hidden.map(|member| {
+            format!(
+                "this host's bridge {} hides a member's network {member}; fix: starling down \
+                 --stop-tasks, add a route to that network, then starling up",
+                bridge.subnet()
+            )
+        }));
+        if self.sent.as_ref().map_or(&[][..], |sent| &sent.excluded) != plan.excluded {
+            self.outdated.extend(self.plugged.values());
+        }
         self.sent = Some(plan);
-        let attached = bridge.address_of(UPLINK_TASK);
-        let is_routed = self.uplink.is_some() && self.uplink == attached;
-        let mut connect = || {
-            if !is_routed {
-                self.connect_uplink(bridge)?;
-            }
-            let now = self.published();
-            let mut tasks: BTreeSet<_> = now.keys().chain(before.keys()).collect();
-            tasks.retain(|task| now.get(*task) != before.get(*task));
-            // An earlier agent may have left ports that lead to any task.
-            tasks.extend(now.keys().chain(self.plugged.keys()).filter(|_| !is_routed));
-            let ports = |task: &String| {
-                (
-                    task.clone(),
-                    [own_ports(task), now.get(task).cloned().unwrap_or_default()].concat(),
-                )
-            };
-            bridge.republish(&tasks.into_iter().map(ports).collect()).map_err(|it| chain(&it))?;
-            Ok::<_, String>(())
-        };
-        if let Err(why) = connect() {
+        if let Err(error) = self.connect(bridge, &before, own_ports) {
             self.uplink = None;
+            let why = chain(&*error);
             status
                 .warnings
                 .push(format!("this host and its ingress ports cannot reach services: {why}"));
         }
-        status.warnings.extend(self.route_warning.clone());
+        status.host_networks.clone_from(self.routes.networks());
         Ok(status)
     }
 
-    fn connect_uplink(&mut self, bridge: &Bridge) -> Result<(), String> {
-        let has_uplink = route::index(&mut self.wire, UPLINK).map_err(|it| chain(&it))?.is_some();
-        let address = match bridge.tasks().get(UPLINK_TASK).filter(|_| has_uplink) {
-            Some(address) => *address,
-            None => {
+    /// Compares the bridge, the router's interfaces and the host's routes with what they should be.
+    /// Returns the router's address on the bridge.
+    fn audit(&mut self, bridge: &Bridge) -> Result<Ipv4Addr, Box<dyn Error>> {
+        self.audited = Instant::now();
+        self.uncabled = bridge.restore_links()?;
+        self.uncabled.retain(|task| task != UPLINK_TASK);
+        let router = Host::look(&mut self.wire)?;
+        self.plugged = router::plugged(&router, self.config.block);
+        let address = match bridge.address_of(UPLINK_TASK) {
+            Some(address) if router::has_uplink(&router, address) => address,
+            _ => {
+                self.uplink = None;
                 detach(bridge);
-                route::remove_link(&mut self.wire, UPLINK).map_err(|it| chain(&it))?;
-                let attached = bridge.attach(UPLINK_TASK, self.daemon.namespace.as_fd(), &[]);
-                attached.map_err(|it| chain(&it))?.address
+                route::remove_link(&mut self.wire, UPLINK)?;
+                bridge.attach(UPLINK_TASK, self.daemon.namespace.as_fd(), &[])?.address
             }
         };
-        let Config { range, block, .. } = self.config;
-        let mut route = || {
-            let mut wire = Wire::open(NETLINK_ROUTE)?;
-            let host = Host::look(&mut wire)?;
-            let index = host.link(bridge.name()).map_or(0, |it| it.index);
-            let is_ours = |by| {
-                host.links.iter().any(|it| Some(it.index) == by && it.name.starts_with("star-"))
-            };
-            let other = host
-                .routes
-                .iter()
-                .find(|it| it.to.prefix() > 0 && !is_ours(it.by) && it.to.overlaps(range));
-            self.route_warning = other.map(|it| {
-                format!(
-                    "the cluster network {range} overlaps this host's route to {}, so its processes \
-                     cannot reach services; fix: starling network configure --subnet RANGE",
-                    it.to
-                )
-            });
-            // Several agents may share a host, so each has its own metric.
-            let metric = ROUTE_METRIC + range.number(block.base());
-            let routes = [range, block].map(|to| Route {
-                gateway: Some(address),
-                metric,
-                ..Route::new(to, index)
-            });
-            routes.into_iter().filter(|_| other.is_none()).try_for_each(|it| it.put(&mut wire))
+        self.routes = HostRoutes::read(bridge, Some(self.config.range))?;
+        Ok(address)
+    }
+
+    /// Keeps the host's routes and its ingress ports leading to the router. `before` has the ports
+    /// as they were last published.
+    fn connect(
+        &mut self,
+        bridge: &Bridge,
+        before: &BTreeMap<String, Vec<Publish>>,
+        own_ports: &dyn Fn(&str) -> Vec<Publish>,
+    ) -> Result<(), Box<dyn Error>> {
+        self.uplink = self.uplink.filter(|known| bridge.address_of(UPLINK_TASK) == Some(*known));
+        let address = match self.uplink {
+            Some(address) if self.audited.elapsed() < AUDIT_EVERY => address,
+            _ => self.audit(bridge)?,
         };
-        route().map_err(|it| chain(&it))?;
+        if let Some(plan) = &self.sent {
+            self.routes.update(&self.config, plan, address)?;
+        }
+        let now = self.published();
+        let mut tasks: BTreeSet<_> = now.keys().chain(before.keys()).collect();
+        tasks.retain(|task| now.get(*task) != before.get(*task));
+        // An earlier agent may have left ports that lead to any task.
+        tasks.extend(now.keys().chain(self.plugged.keys()).filter(|_| self.uplink.is_none()));
+        let ports = |task: &String| {
+            (task.clone(), [own_ports(task), now.get(task).cloned().unwrap_or_default()].concat())
+        };
+        bridge.republish(&tasks.into_iter().map(ports).collect())?;
         self.uplink = Some(address);
         Ok(())
     }
 
+    /// The tasks whose veth on the bridge was found missing since the last call.
+    pub(crate) fn take_uncabled(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.uncabled)
+    }
+
     /// Whether the host's processes can reach the cluster network.
     pub(crate) fn is_routed(&self) -> bool {
-        self.uplink.is_some() && self.route_warning.is_none()
+        self.uplink.is_some() && self.routes.leads_to(self.config.block)
     }
 
     /// Whether it is connected, with the subnets that the plan gives it.
@@ -321,7 +336,8 @@ impl Session {
     ) -> Result<Ipv4Addr, String> {
         let number = u32::from(number);
         let fixed = self.fixed.get(&number).map_or(&[][..], Vec::as_slice);
-        router::plug(&mut self.wire, &self.config, (task, number), fixed, netns)
+        let excluded = self.sent.as_ref().map_or(&[][..], |plan| &plan.excluded);
+        router::plug(&mut self.wire, &self.config, (task, number), (fixed, excluded), netns)
             .map_err(|it| chain(&it))?;
         self.outdated.remove(&number);
         self.plugged.retain(|_, it| *it != number);
@@ -332,16 +348,10 @@ impl Session {
 
 /// Removes the router's port of the bridge, and the host's routes through it.
 fn detach(bridge: &Bridge) {
-    let Some(gateway) = bridge.address_of(UPLINK_TASK) else { return };
-    let remove_routes = || {
-        let mut wire = Wire::open(NETLINK_ROUTE)?;
-        let host = Host::look(&mut wire)?;
-        let index = host.link(bridge.name()).map_or(0, |it| it.index);
-        let own = host.routes.iter().filter(|it| it.by == Some(index) && it.to != bridge.subnet());
-        own.into_iter().try_for_each(|it| {
-            Route { gateway: Some(gateway), ..Route::new(it.to, index) }.remove(&mut wire)
-        })
-    };
+    if bridge.address_of(UPLINK_TASK).is_none() {
+        return;
+    }
+    let remove_routes = || HostRoutes::read(bridge, None)?.clear();
     let failures = [
         remove_routes().err().map(|it| chain(&it)),
         bridge.detach(UPLINK_TASK).err().map(|it| chain(&it)),

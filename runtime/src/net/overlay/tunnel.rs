@@ -114,6 +114,13 @@ impl Tunnel {
         }
     }
 
+    /// Forgets a peer's sessions and handshakes. The kernel's tunnel does that with each dial.
+    pub(super) fn reset(&mut self, key: &[u8; 32]) {
+        if let Self::Userspace(it) = self {
+            it.reset(key);
+        }
+    }
+
     /// Drives retransmission and rekeying. Call it four times a second.
     pub(super) fn tick(&self) {
         if let Self::Userspace(it) = self {

@@ -2,7 +2,7 @@
 
 use starling_api::access::Role;
 use starling_api::network::{
-    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
+    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
 };
 use starling_api::types::Accepted;
 use starling_core::effect::Ack;
@@ -56,6 +56,34 @@ impl Service {
     ) -> Result<Listing<ServiceView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_services")?;
         self.parts.network.list_services(principal).await
+    }
+
+    pub async fn list_addresses(
+        &self,
+        principal: &Principal,
+    ) -> Result<Listing<AddressView>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_addresses")?;
+        self.parts.network.list_addresses().await
+    }
+
+    pub async fn add_address(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        request: AddAddress,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "add_address")?;
+        self.parts.network.add_address(principal, ack, request).await
+    }
+
+    pub async fn remove_address(
+        &self,
+        principal: &Principal,
+        address: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "remove_address")?;
+        self.parts.network.remove_address(principal, address, ack).await
     }
 
     pub async fn inspect_overlay(

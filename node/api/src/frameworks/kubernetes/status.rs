@@ -33,6 +33,7 @@ pub struct Snapshot {
     pub nodes: Vec<NodeView>,
     pub volumes: Vec<VolumeView>,
     pub services: Vec<ServiceView>,
+    pub floating: Vec<std::net::Ipv4Addr>,
 }
 
 impl Snapshot {
@@ -49,6 +50,14 @@ impl Snapshot {
             .map(|it| ((&it.namespace, meta(&it.value, "name")), it))
             .collect::<BTreeMap<_, _>>()
             .into_values()
+    }
+
+    fn load_balancer(&self, is_public: bool) -> Value {
+        let addresses: Vec<_> = self.floating.iter().map(|ip| json!({ "ip": ip })).collect();
+        match is_public && !addresses.is_empty() {
+            true => json!({ "loadBalancer": { "ingress": addresses } }),
+            false => json!({ "loadBalancer": {} }),
+        }
     }
 
     pub fn in_namespace(&self, namespace: &str) -> Vec<&Value> {
@@ -276,8 +285,9 @@ impl Snapshot {
                     (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) =
                         (json!(found.address), json!([found.address]));
                 }
-                json!({ "loadBalancer": {} })
+                self.load_balancer(object["spec"]["type"] == "LoadBalancer")
             }
+            (Resource::Ingress, _) if !self.floating.is_empty() => self.load_balancer(true),
             (Resource::Namespace, _) => json!({ "phase": "Active" }),
             _ => Value::Null,
         };

@@ -9,25 +9,23 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use netlink_sys::protocols::NETLINK_ROUTE;
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::Failure;
-use crate::net::flows::{self, Flows};
-use crate::net::nft::Table;
+use super::balancer::Balancer;
+use crate::net::overlay::floating::FloatingAddresses;
 use crate::net::overlay::ingress::Listeners;
 use crate::net::overlay::links::{Action, Links, Probe, parse_probe};
 use crate::net::overlay::names::Names;
 use crate::net::overlay::plan::{Config, Link, Plan, Status, Update, link_address};
-use crate::net::overlay::pools::{Pools, Starts};
-use crate::net::overlay::router::{self, Route, TUNNEL, single};
+use crate::net::overlay::pools::{Pools, Starts, Unreachable};
+use crate::net::overlay::router::{self, AUDIT_EVERY, Route, TUNNEL, single};
 use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
 use crate::net::overlay::{DOCKER_RESOLVER, GATEWAY, dns, rules};
-use crate::net::plan::Family;
-use crate::net::ruleset::Ruleset;
 use crate::net::wire::{Wire, WireError};
 use crate::net::{Subnet, route};
 use crate::order::chain;
@@ -36,7 +34,6 @@ const PROBE_PORT: u16 = 7;
 const PROBE_BYTES: usize = 2048;
 /// So many are read before other work gets its turn.
 const PROBES_AT_ONCE: usize = 1024;
-const TABLE: &str = "starling";
 
 pub(super) struct Network {
     config: Config,
@@ -45,11 +42,16 @@ pub(super) struct Network {
     host: Ipv4Addr,
     mesh: Mesh,
     balancer: Balancer,
+    starts: Starts,
+    floating: FloatingAddresses,
     names: watch::Sender<Arc<Names>>,
     proxy: Listeners,
     /// When the above were last brought up to date; `None` if that is due.
     updated: Option<Instant>,
     warnings: Vec<String>,
+    audited: Instant,
+    /// What the last audit could not repair.
+    damage: Option<String>,
     _servers: JoinSet<()>,
 }
 
@@ -63,14 +65,8 @@ struct Mesh {
     links: Links,
     paths: Vec<Link>,
     routes: BTreeMap<Subnet, Route>,
-}
-
-/// The packet rules.
-struct Balancer {
-    wire: Wire,
-    starts: Starts,
-    pools: Arc<Pools>,
-    written: Option<Ruleset>,
+    /// Whether somebody deleted the tunnel's interface.
+    is_lost: bool,
 }
 
 impl Network {
@@ -78,6 +74,7 @@ impl Network {
         config: Config,
         (host_links, socket): (&mut Wire, std::net::UdpSocket),
         host_runtime: Handle,
+        floating: FloatingAddresses,
     ) -> Result<Self, Failure> {
         let mut wire = Wire::open(NETLINK_ROUTE)?;
         router::set_up(&mut wire, &config)?;
@@ -97,16 +94,11 @@ impl Network {
             links: Links::new(config.block),
             paths: Vec::new(),
             routes: BTreeMap::new(),
-        };
-        let mut balancer = Balancer {
-            wire: Wire::open(NETLINK_NETFILTER)?,
-            starts: Starts::default(),
-            pools: Arc::default(),
-            written: None,
+            is_lost: false,
         };
         let (plan, host) = (Arc::<Plan>::default(), Ipv4Addr::UNSPECIFIED);
         // Without its rules the router would connect all networks, so it does not start then.
-        balancer.write(rules::of(&config, &plan, host, &Pools::new()))?;
+        let balancer = Balancer::start(rules::of(&config, &plan, host, &Pools::new()))?;
         let names = watch::Sender::new(Arc::new(Names::new(
             config.range,
             host,
@@ -125,10 +117,14 @@ impl Network {
             host,
             mesh,
             balancer,
+            starts: Starts::default(),
+            floating,
             names,
             proxy,
             updated: None,
             warnings,
+            audited: Instant::now(),
+            damage: None,
             _servers: servers,
         })
     }
@@ -137,11 +133,28 @@ impl Network {
         self.plan.has_tasks
     }
 
+    pub(super) fn has_lost_tunnel(&self) -> bool {
+        self.mesh.is_lost
+    }
+
+    /// Leaves the floating addresses to the nodes that still have an agent.
+    pub(super) fn release_addresses(&mut self) {
+        self.floating.step_down();
+    }
+
+    /// Restores the router's settings, addresses, routes and rules.
+    fn audit(&mut self) -> Result<(), Failure> {
+        self.balancer.repair()?;
+        router::set_up(&mut self.mesh.wire, &self.config)?;
+        Ok(self.mesh.repair(&self.config)?)
+    }
+
     pub(super) fn apply(&mut self, update: Update, host: Ipv4Addr) {
         let plan = update.apply_to(&self.plan);
         let has_new_peers = plan.peers != self.plan.peers;
         self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
-        self.balancer.starts.note(Instant::now(), &plan);
+        self.floating.set(&plan.floating);
+        self.starts.note(Instant::now(), &plan);
         (self.plan, self.host, self.updated) = (Arc::new(plan), host, None);
         self.update();
         if has_new_peers {
@@ -151,17 +164,20 @@ impl Network {
     }
 
     pub(super) fn tick(&mut self) {
+        if self.audited.elapsed() >= AUDIT_EVERY {
+            (self.damage, self.audited) =
+                (self.audit().err().map(|it| chain(&*it)), Instant::now());
+        }
         let Mesh { tunnel: Ok((tunnel, _)), links, probes, .. } = &mut self.mesh else {
             return self.update();
         };
         tunnel.tick();
         for action in links.tick(Instant::now()) {
+            let peer = |block| self.plan.peers.iter().find(|peer| peer.block == block);
             match action {
                 Action::Send(to, probe) => send(probes, to, &probe),
-                Action::Dial(to) => {
-                    let peer = self.plan.peers.iter().find(|it| it.block == to);
-                    peer.inspect(|it| tunnel.dial(&it.key, &it.endpoints));
-                }
+                Action::Dial(to) => _ = peer(to).inspect(|it| tunnel.dial(&it.key, &it.endpoints)),
+                Action::Reset(to) => _ = peer(to).inspect(|it| tunnel.reset(&it.key)),
             }
         }
         self.update();
@@ -187,30 +203,27 @@ impl Network {
     fn update(&mut self) {
         let now = Instant::now();
         let paths = self.mesh.links.paths(now);
-        let is_current = |at| paths == self.mesh.paths && !self.balancer.starts.was_warming_at(at);
+        let is_current = |at| paths == self.mesh.paths && !self.starts.was_warming_at(at);
         if self.updated.is_some_and(is_current) {
             return;
         }
-        let pools = Arc::new(self.balancer.starts.pools(now, &self.plan, &paths));
-        if self.updated.is_some() && paths == self.mesh.paths && pools == self.balancer.pools {
+        let pools = Arc::new(self.starts.pools(now, &self.plan, &paths));
+        if self.updated.is_some() && paths == self.mesh.paths && pools == *self.balancer.pools() {
             self.updated = Some(now);
             return;
         }
         let rules = rules::of(&self.config, &self.plan, self.host, &pools);
+        let down = Unreachable::of(&paths);
         let failures = [
             self.mesh.route(&self.config, &self.plan, paths).err(),
-            self.balancer.balance(rules, Arc::clone(&pools)).err().map(|it| chain(&it)),
+            self.balancer.balance(rules, &self.plan, Arc::clone(&pools)).err().map(|it| chain(&it)),
         ];
         self.updated = failures.iter().all(Option::is_none).then_some(now);
-        self.warnings = self.proxy.update(&self.plan.ingress, &pools);
+        self.warnings = self.proxy.update(&self.plan.ingress, &pools, down.clone());
         let failed = |why| format!("the cluster network cannot be updated: {why}");
         self.warnings.extend(failures.into_iter().flatten().map(failed));
-        self.names.send_replace(Arc::new(Names::new(
-            self.config.range,
-            self.host,
-            Arc::clone(&self.plan),
-            pools,
-        )));
+        let names = Names::new(self.config.range, self.host, Arc::clone(&self.plan), pools);
+        self.names.send_replace(Arc::new(names.without(down)));
     }
 
     pub(super) fn status(&self) -> Status {
@@ -218,14 +231,26 @@ impl Network {
         let lacks = tunnel.err().filter(|_| !self.plan.peers.is_empty()).map(|why| {
             format!("containers cannot reach other nodes: {why}; fix: modprobe wireguard, then restart the node")
         });
+        let damage =
+            self.damage.iter().map(|why| format!("the cluster network cannot be repaired: {why}"));
+        let (floating, failures) = self.floating.report();
         Status {
+            floating,
+            host_networks: BTreeSet::new(),
             digest: self.config.digest(),
             tunnel: tunnel.ok().map(|(it, _)| it.kind().to_owned()),
             port: self.mesh.port,
             links: self.mesh.paths.clone(),
             closed: BTreeSet::new(),
-            pool: self.balancer.pools.values().flatten().copied().collect(),
-            warnings: self.warnings.iter().cloned().chain(lacks).collect(),
+            pool: self.balancer.pools().values().flatten().copied().collect(),
+            warnings: self
+                .warnings
+                .iter()
+                .cloned()
+                .chain(lacks)
+                .chain(damage)
+                .chain(failures)
+                .collect(),
         }
     }
 }
@@ -236,6 +261,17 @@ fn send(socket: &UdpSocket, to: Subnet, probe: &Probe) {
 }
 
 impl Mesh {
+    /// Each of these requests changes nothing unless something is missing.
+    fn repair(&mut self, config: &Config) -> Result<(), WireError> {
+        let Ok((_, index)) = &self.tunnel else { return Ok(()) };
+        let raised = route::set_up(&mut self.wire, TUNNEL, true);
+        self.is_lost = raised.as_ref().is_err_and(|error| error.is(&[libc::ENODEV]));
+        raised?;
+        let own = link_address(config.block);
+        route::add_address(&mut self.wire, *index, own, single(own))?;
+        self.routes.values().try_for_each(|route| route.put(&mut self.wire))
+    }
+
     fn route(&mut self, config: &Config, plan: &Plan, paths: Vec<Link>) -> Result<(), String> {
         self.paths = paths;
         let Ok((tunnel, index)) = &mut self.tunnel else { return Ok(()) };
@@ -265,23 +301,5 @@ impl Mesh {
             }
         }
         Ok(())
-    }
-}
-
-impl Balancer {
-    fn write(&mut self, rules: Ruleset) -> Result<(), WireError> {
-        // A batch that fails changes nothing, so what was written before is still there.
-        rules.write(&mut self.wire, Table::new(Family::V4, TABLE), self.written.as_ref())?;
-        self.written = Some(rules);
-        Ok(())
-    }
-
-    fn balance(&mut self, rules: Ruleset, pools: Arc<Pools>) -> Result<(), WireError> {
-        self.write(rules)?;
-        let before = std::mem::replace(&mut self.pools, pools);
-        let members: BTreeSet<_> = self.pools.values().flatten().collect();
-        // A UDP flow never closes, and would stay with a replica that has left.
-        let mut left = before.values().flatten().filter(|it| !members.contains(it));
-        left.try_for_each(|it| flows::forget_address(&mut self.wire, (*it).into(), Flows::Udp))
     }
 }

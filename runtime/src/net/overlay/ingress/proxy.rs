@@ -17,21 +17,20 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Uri, Version};
-use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::BUFFER_BYTES;
 use super::limit::{Counted, Slots};
-use super::routes::{Routes, Target};
+use super::routes::Routes;
+use super::upstream::Connector;
+use crate::net::overlay::pools::Unreachable;
 
 const TRIES_MAX: usize = 3;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than the keep-alive timeout of common servers, so that they rarely close first.
 const POOL_IDLE: Duration = Duration::from_secs(4);
 const POOL_MAX: usize = 256;
-/// Detects a replica whose node died during a request.
-const KEEPALIVE: Duration = Duration::from_secs(5);
 const CHALLENGE: &str = "/.well-known/acme-challenge/";
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -59,19 +58,18 @@ pub(super) struct Client {
 pub(super) struct Proxy {
     requests: Slots,
     routes: watch::Receiver<Arc<Routes>>,
-    http1: legacy::Client<HttpConnector, Resendable>,
+    unreachable: watch::Receiver<Unreachable>,
+    http1: legacy::Client<Connector, Resendable>,
     /// For gRPC, which needs HTTP/2 all the way.
-    http2: legacy::Client<HttpConnector, Resendable>,
+    http2: legacy::Client<Connector, Resendable>,
 }
 
 impl Proxy {
-    pub(super) fn new(routes: watch::Receiver<Arc<Routes>>) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        connector.set_keepalive(Some(KEEPALIVE));
-        connector.set_keepalive_interval(Some(KEEPALIVE));
-        connector.set_keepalive_retries(Some(3));
+    pub(super) fn new(
+        routes: watch::Receiver<Arc<Routes>>,
+        unreachable: watch::Receiver<Unreachable>,
+    ) -> Self {
+        let connector = Connector::new(unreachable.clone());
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder
             .http1_max_buf_size(BUFFER_BYTES)
@@ -81,6 +79,7 @@ impl Proxy {
         Self {
             requests: Slots::default(),
             routes,
+            unreachable,
             http1: builder.build(connector.clone()),
             http2: builder.http2_only(true).build(connector),
         }
@@ -128,7 +127,7 @@ impl Proxy {
         let near = upgrade.as_ref().map(|_| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         prepare(&mut head.headers, client, &authority, upgrade);
-        let mut response = match self.send(target, &head, body).await {
+        let mut response = match self.send(&host, &head, body).await {
             Ok(response) => response,
             Err(failure) => return failure,
         };
@@ -141,24 +140,39 @@ impl Proxy {
         response.map(Either::Left)
     }
 
+    /// A replica of the current pool that has not failed. A reachable one may be tried again, because
+    /// it may only have closed an idle connection.
+    fn choose(&self, host: &str, path: &str, failed: &[Authority]) -> Option<Authority> {
+        let routes = self.routes.borrow();
+        let is_reachable = |replica: &Authority| {
+            replica.host().parse().is_ok_and(|address| !self.unreachable.borrow().contains(address))
+        };
+        let replicas = routes.target(host, path)?.replicas();
+        let mut usable =
+            replicas.filter(|replica| failed.is_empty() || is_reachable(replica)).peekable();
+        let first = usable.peek().copied();
+        usable.find(|replica| !failed.contains(replica)).or(first).cloned()
+    }
+
     async fn send(
         &self,
-        target: &Target,
+        host: &str,
         head: &Parts,
         body: Incoming,
     ) -> Result<Response<Incoming>, Reply> {
         let kind = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-        let is_grpc = head.version == Version::HTTP_2
-            && kind.is_some_and(|it| it.starts_with(b"application/grpc"));
+        let is_grpc = head.version == Version::HTTP_2 && kind.is_some_and(is_grpc);
         let path = head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
         let is_repeatable = head.method.is_idempotent() && body.is_end_stream();
         let body = Resendable::new(body);
         let mut failure = (StatusCode::SERVICE_UNAVAILABLE, "no replica is ready\n");
-        let replicas: Vec<_> = target.replicas().take(TRIES_MAX).collect();
-        for replica in replicas.iter().cycle().take(TRIES_MAX) {
+        let mut failed = Vec::new();
+        while failed.len() < TRIES_MAX
+            && let Some(replica) = self.choose(host, head.uri.path(), &failed)
+        {
             let uri = Uri::builder()
                 .scheme("http")
-                .authority((*replica).clone())
+                .authority(replica.clone())
                 .path_and_query(path.clone());
             let mut request = Request::new(body.share());
             *request.uri_mut() =
@@ -168,12 +182,17 @@ impl Proxy {
             failure = (StatusCode::BAD_GATEWAY, "the replica did not answer\n");
             match if is_grpc { &self.http2 } else { &self.http1 }.request(request).await {
                 Ok(response) => return Ok(response),
-                Err(error) if error.is_connect() || is_repeatable => {}
+                Err(error) if error.is_connect() || is_repeatable => failed.push(replica),
                 Err(_) => break,
             }
         }
         Err(text(failure.0, failure.1))
     }
+}
+
+/// gRPC-Web, whose type is `application/grpc-web`, is ordinary HTTP.
+fn is_grpc(content_type: &[u8]) -> bool {
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
 fn text(status: StatusCode, body: impl Into<Bytes>) -> Reply {

@@ -25,6 +25,7 @@ pub(super) struct Routes {
     pub(super) acme_thumbprint: Option<String>,
 }
 
+#[derive(Clone)]
 struct Pem(String);
 
 impl std::fmt::Debug for Pem {
@@ -88,14 +89,18 @@ impl Routes {
             else {
                 continue;
             };
-            let known = before.certificates.get(&route.host).filter(|it| it.0.0 == *pem);
+            let working = before.certificates.get(&route.host);
+            let known = working.filter(|it| it.0.0 == *pem);
             match known.map_or_else(|| parse(pem), |it| Ok(Arc::clone(&it.1))) {
                 Ok(key) => _ = all.certificates.insert(route.host.clone(), (Pem(pem.clone()), key)),
-                Err(why) => warnings.push(format!(
-                    "the certificate of {} cannot be used: {why}; fix: store the chain and its \
-                     private key as PEM in the route's secret",
-                    route.host
-                )),
+                Err(why) => {
+                    warnings.push(format!(
+                        "the new certificate of {} cannot be used: {why}; fix: store the chain and \
+                         its private key as PEM in the route's secret",
+                        route.host
+                    ));
+                    all.certificates.extend(working.map(|kept| (route.host.clone(), kept.clone())));
+                }
             }
         }
         (all, warnings)
@@ -145,6 +150,33 @@ impl ResolvesServerCert for Certificates {
 mod tests {
     use super::*;
     use crate::net::overlay::HttpRoute;
+
+    #[test]
+    fn a_certificate_without_its_key_leaves_the_working_one_in_place() {
+        let issued = rcgen::generate_simple_self_signed(["a.b".to_owned()]).expect("generated");
+        let update = |pem: String, before: &Routes| {
+            let route = HttpRoute {
+                host: "a.b".to_owned(),
+                path: "/".to_owned(),
+                service: Ipv4Addr::LOCALHOST,
+                port: 80,
+                requires_tls: true,
+                certificate: Some(pem),
+            };
+            Routes::new(
+                &Ingress { routes: vec![route], ..Ingress::default() },
+                &Pools::new(),
+                before,
+            )
+        };
+        let whole = issued.cert.pem() + &issued.key_pair.serialize_pem();
+        let (mut routes, _) = update(whole, &Routes::default());
+        for _ in 0..2 {
+            let (next, warnings) = update(issued.cert.pem(), &routes);
+            assert_eq!((next.certificate("a.b").is_some(), warnings.len()), (true, 1));
+            routes = next;
+        }
+    }
 
     #[test]
     fn the_most_specific_host_and_the_longest_whole_path_win() {

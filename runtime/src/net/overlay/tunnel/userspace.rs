@@ -117,15 +117,7 @@ impl Userspace {
             let kept = before.by_key.get(key).and_then(|index| before.by_index.remove_entry(index));
             let (index, peer) = kept.unwrap_or_else(|| {
                 self.next_index = (self.next_index + 1) % (1 << 24);
-                let limiter = Some(Arc::clone(&shared.limiter));
-                let tunn = Tunn::new(
-                    shared.secret.clone(),
-                    (*key).into(),
-                    None,
-                    None,
-                    self.next_index,
-                    limiter,
-                );
+                let tunn = shared.tunn(key, self.next_index);
                 (self.next_index, Mutex::new(Peer { tunn, endpoint: None }))
             });
             peers.by_index.insert(index, peer);
@@ -135,6 +127,16 @@ impl Userspace {
             }
         }
         peers.routes = routes.into_iter().rev().collect();
+    }
+
+    /// The new state also reads the wall clock again, which boringtun does only once.
+    pub(super) fn reset(&self, key: &[u8; 32]) {
+        let peers = self.shared.peers();
+        if let Some(&index) = peers.by_key.get(key)
+            && let Some(mut peer) = peers.lock(index)
+        {
+            peer.tunn = self.shared.tunn(key, index);
+        }
     }
 
     /// Sends one handshake to all candidates. The peer answers the first that arrives.
@@ -168,6 +170,11 @@ impl Userspace {
 }
 
 impl Shared {
+    fn tunn(&self, key: &[u8; 32], index: u32) -> Tunn {
+        let limiter = Some(Arc::clone(&self.limiter));
+        Tunn::new(self.secret.clone(), (*key).into(), None, None, index, limiter)
+    }
+
     fn peers(&self) -> RwLockReadGuard<'_, Peers> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner)
     }

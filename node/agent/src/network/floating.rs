@@ -1,0 +1,270 @@
+//! The operations on floating addresses, and what the daemon and `status` need to know of them.
+//!
+//! The daemons choose the holder on the LAN itself. Each node reports the outcome on its card.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use axum::Json;
+use futures::future::join_all;
+use gossip_core::id::NodeId;
+use gossip_core::overlay::{FloatingAddress, FloatingState};
+use runtime::net::Mac;
+use runtime::net::overlay::{AddressProbe, Floating, Status, probe_address};
+use starling_api::network::{AddAddress, AddressView};
+use starling_api::types::{Accepted, Complaint};
+use starling_core::Core;
+use starling_core::effect::{Ack, Now};
+use starling_core::view::Listing;
+use tokio::time::timeout;
+
+use super::NetworkManager;
+use crate::access::Principal;
+use crate::error::{ErrorKind, Gone, ServiceError};
+use crate::host::clock::wall_now;
+use crate::objects::values;
+use crate::peer::{self, http::decode_reply};
+use crate::store::Interest;
+
+pub(super) const PROBE_PATH: &str = "/v1/local/network/probe";
+const ADDRESSES_MAX: usize = 16;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// `add` returns once a node holds the address, or after this long.
+const HELD_WITHIN: Duration = Duration::from_secs(10);
+
+/// The members on the LAN of each address.
+#[derive(Debug, Default)]
+pub(super) struct Addresses {
+    all: BTreeMap<Ipv4Addr, Vec<Member>>,
+    is_draining: bool,
+}
+
+#[derive(Debug)]
+struct Member {
+    name: String,
+    state: FloatingState,
+    is_lost: bool,
+    is_draining: bool,
+}
+
+impl Addresses {
+    pub(super) fn of(core: &Core) -> Self {
+        let (state, me) = (core.state(), core.me());
+        let members = |address: Ipv4Addr| {
+            let member = |(node, card): (&NodeId, &gossip_core::fact::NodeCard)| {
+                let own =
+                    card.overlay.as_ref()?.floating.iter().find(|own| own.address == address)?;
+                let (is_lost, is_draining) = (core.is_lost(node), card.emptied.is_some());
+                Some(Member { name: card.name.clone(), state: *own, is_lost, is_draining })
+            };
+            (address, state.nodes().filter_map(member).collect())
+        };
+        Self {
+            all: state.floating_addresses().filter(|_| !state.is_out(&me)).map(members).collect(),
+            is_draining: state.node(&me).is_some_and(|card| card.emptied.is_some()),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn plan(&self) -> Vec<Floating> {
+        let wish = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
+            let leaving = members.iter().filter(|member| member.is_draining && !member.is_lost);
+            let leaving = leaving.map(|member| member.state.mac).collect();
+            Floating { address: *address, is_preferred: !self.is_draining, leaving }
+        };
+        self.all.iter().map(wish).collect()
+    }
+
+    fn views(&self) -> Vec<AddressView> {
+        let view = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
+            let names = |holds: bool| {
+                let members =
+                    members.iter().filter(|member| !member.is_lost && member.state.holds == holds);
+                let mut names: Vec<_> = members.map(|member| member.name.clone()).collect();
+                names.sort();
+                names
+            };
+            AddressView { address: *address, holders: names(true), standby: names(false) }
+        };
+        self.all.iter().map(view).collect()
+    }
+
+    pub(super) fn warnings(&self, status: &Status) -> Vec<String> {
+        let warning = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
+            let local = status.floating.iter().find(|local| local.address == *address);
+            let is_member = |mac| {
+                local.is_some_and(|local| local.mac == mac)
+                    || members.iter().any(|member| member.state.mac == mac)
+            };
+            match local.map(|local| local.holder) {
+                Some(Some(mac)) if !is_member(mac) => Some(format!(
+                    "another machine, {}, uses the floating address {address}; fix: give it another \
+                     address, and keep this one out of the DHCP range",
+                    Mac(mac)
+                )),
+                None if members.iter().all(|member| member.is_lost) => Some(format!(
+                    "no reachable node is on the LAN of the floating address {address}; fix: check \
+                     their links, or run `starling network address rm {address}`"
+                )),
+                _ => None,
+            }
+        };
+        self.all.iter().filter_map(warning).collect()
+    }
+}
+
+/// What this node's card says of them.
+pub(super) fn states(status: &Status) -> Vec<FloatingState> {
+    let all = status.floating.iter();
+    all.map(|own| FloatingState {
+        address: own.address,
+        mac: own.mac,
+        holds: own.holder == Some(own.mac),
+    })
+    .collect()
+}
+
+impl NetworkManager {
+    pub(crate) async fn list_addresses(&self) -> Result<Listing<AddressView>, ServiceError> {
+        let look = |core: &Core, now: Now| Listing {
+            items: Addresses::of(core).views(),
+            as_of: wall_now(),
+            view: core.freshness(now.moment),
+        };
+        Ok(self.agent.store.look(look).await?)
+    }
+
+    pub(crate) async fn add_address(
+        &self,
+        principal: &Principal,
+        ack: Ack,
+        AddAddress { address }: AddAddress,
+    ) -> Result<Accepted, ServiceError> {
+        let check = move |core: &Core| {
+            let all: Vec<_> = core.state().floating_addresses().collect();
+            if all.contains(&address) {
+                let complaint = Complaint::new(
+                    "name_taken",
+                    format!("{address} is a floating address already"),
+                );
+                return Err(ServiceError::conflict(
+                    complaint.hint("`starling network address ls` shows its holder"),
+                ));
+            }
+            if all.len() >= ADDRESSES_MAX {
+                let why = format!("a cluster has at most {ADDRESSES_MAX}");
+                return Err(unusable(
+                    address,
+                    &why,
+                    "remove one; each serves all ports and routes",
+                ));
+            }
+            Ok(Some(FloatingAddress { address }))
+        };
+        self.agent.store.look(move |core, _| check(core)).await??;
+        judge(address, &self.probe_all(address).await?)?;
+        let mut watch = self.agent.store.watch(Interest::Everything);
+        let accepted =
+            values::update(&self.agent, principal, FloatingAddress::object(address), ack, check)
+                .await?;
+        self.agent.audit(principal, "add_address", &address.to_string());
+        let is_held = move |core: &Core, _| {
+            Addresses::of(core)
+                .views()
+                .iter()
+                .any(|view| view.address == address && !view.holders.is_empty())
+        };
+        let held = async {
+            while !self.agent.store.look(is_held).await? {
+                watch.next().await?;
+            }
+            Ok::<_, Gone>(())
+        };
+        let _late = timeout(HELD_WITHIN, held).await;
+        Ok(Accepted { name: address.to_string(), ..accepted })
+    }
+
+    pub(crate) async fn remove_address(
+        &self,
+        principal: &Principal,
+        address: &str,
+        ack: Ack,
+    ) -> Result<Accepted, ServiceError> {
+        let missing = Complaint::new("not_found", format!("no floating address {address}"))
+            .hint("`starling network address ls` lists them");
+        let missing = move || ServiceError::new(ErrorKind::NotFound, missing.clone());
+        let address: Ipv4Addr = address.parse().map_err(|_invalid| missing())?;
+        let remove = move |core: &Core| match core
+            .state()
+            .floating_addresses()
+            .any(|known| known == address)
+        {
+            true => Ok(None::<FloatingAddress>),
+            false => Err(missing()),
+        };
+        let accepted =
+            values::update(&self.agent, principal, FloatingAddress::object(address), ack, remove)
+                .await?;
+        self.agent.audit(principal, "remove_address", &address.to_string());
+        Ok(Accepted { name: address.to_string(), ..accepted })
+    }
+
+    /// The answers of the reachable members that could hold an address. Older agents give none.
+    async fn probe_all(&self, address: Ipv4Addr) -> Result<Vec<AddressProbe>, Gone> {
+        let members = |core: &Core, _| {
+            let all = core.state().overlay_cards().map(|(node, _)| node);
+            all.filter(|node| !core.is_lost(node)).collect::<Vec<_>>()
+        };
+        let ask = async |node: NodeId| {
+            if node == self.agent.facts.node {
+                return probe(Json(address)).await.0;
+            }
+            let (status, body) = peer::tell(&self.agent, node, PROBE_PATH, &address).await.ok()?;
+            decode_reply::<Option<AddressProbe>>(status, &body).ok()?
+        };
+        let members = self.agent.store.look(members).await?.into_iter();
+        let answers = join_all(members.map(|node| timeout(ANSWER_WITHIN, ask(node)))).await;
+        Ok(answers.into_iter().flatten().flatten().collect())
+    }
+}
+
+pub(super) async fn probe(Json(address): Json<Ipv4Addr>) -> Json<Option<AddressProbe>> {
+    let probed = tokio::task::spawn_blocking(move || probe_address(address)).await.ok();
+    Json(probed.and_then(|probed| {
+        probed.inspect_err(|error| tracing::warn!(%error, %address, "cannot probe")).ok()
+    }))
+}
+
+fn unusable(address: Ipv4Addr, why: &str, hint: &str) -> ServiceError {
+    let complaint =
+        Complaint::new("bad_address", format!("{address} cannot be a floating address"));
+    ServiceError::invalid(complaint.because(why).hint(hint))
+}
+
+fn judge(address: Ipv4Addr, answers: &[AddressProbe]) -> Result<(), ServiceError> {
+    const CHOOSE: &str =
+        "choose an unused address in the subnet of the nodes, outside its DHCP range";
+    for answer in answers {
+        match answer {
+            AddressProbe::UsedBy(mac) => {
+                let complaint = Complaint::new("address_in_use", format!("{address} is in use"));
+                let complaint = complaint.because(format!("the machine {} has it", Mac(*mac)));
+                return Err(ServiceError::conflict(complaint.hint(CHOOSE)));
+            }
+            AddressProbe::Reserved => {
+                return Err(unusable(address, "it is the network or broadcast address", CHOOSE));
+            }
+            AddressProbe::Free | AddressProbe::NotOnLan => {}
+        }
+    }
+    if answers.contains(&AddressProbe::Free) {
+        return Ok(());
+    }
+    let why =
+        "no reachable node that is upgraded and runs as root has an Ethernet link to its subnet";
+    Err(unusable(address, why, CHOOSE))
+}

@@ -1,0 +1,124 @@
+"""Floating addresses. n1 and n2 share a LAN, and n3 is on another."""
+
+import json
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from ..common import run, wait_until
+from ..common.hosts import GATEWAY
+from ..volumes.steps import TIMEOUT, eventually, expect_error
+from .floating import ADDRESS, holders, only_holder
+from .lab import dropping
+from .steps import CURL, WEB_HOST, WEB_PORT, daemon_pid, nodes, sampling
+
+# Longer than a standby waits, and than a conflict lasts.
+STEADY_SECONDS = 5
+
+
+@pytest.fixture
+def holder(cluster):
+    cluster.first.cli("network", "address", "add", ADDRESS)
+    [first] = holders(cluster.hosts)
+    yield first
+    cluster.recover()
+    cluster.first.cli("network", "address", "rm", ADDRESS)
+    eventually("holders after the removal", lambda: holders(cluster.hosts), [])
+
+
+def standby_of(cluster, holder):
+    return next(host for host in cluster.hosts[:2] if host is not holder)
+
+
+def wait_until_served_by(host):
+    """The client's ARP cache must follow without help."""
+
+    def served():
+        run("curl", "-fsS", "-m", "1", f"http://{ADDRESS}:{WEB_PORT}")
+        [neighbour] = json.loads(run("ip", "-json", "neighbour", "show", ADDRESS).stdout)
+        return int(neighbour["lladdr"][-2:], 16) == host.number
+
+    wait_until(f"{host.name} to serve the address", served, TIMEOUT)
+
+
+@contextmanager
+def staying_on(cluster, host):
+    yield
+    until = time.monotonic() + STEADY_SECONDS
+    while time.monotonic() < until:
+        assert holders(cluster.hosts) == [host]
+        time.sleep(0.2)
+
+
+def test_serves_and_survives_its_holder(cluster, holder):
+    other = standby_of(cluster, holder)
+    listed = [{"address": ADDRESS, "holders": [holder.name], "standby": [other.name]}]
+    eventually("the list", lambda: cluster.hosts[2].items("network", "address", "ls"), listed)
+    assert nodes(run(*sampling(f"http://{ADDRESS}:{WEB_PORT}")).stdout) == cluster.names
+    assert json.loads(run(*CURL, "-H", f"Host: {WEB_HOST}", ADDRESS).stdout)["for"] == GATEWAY
+
+    with staying_on(cluster, holder):
+        holder.cli("down")
+        run(*holder.prefix, "kill", "-KILL", daemon_pid(holder))
+        holder.up()
+    assert ADDRESS not in holder.cli("node", "inspect", holder.name).stdout
+
+    # One node of three is left, so there is no majority.
+    cluster.hosts[2].power_off()
+    holder.power_off()
+    wait_until_served_by(other)
+    with staying_on(cluster, other):
+        cluster.recover()
+
+
+def test_link_loss_and_partitions(cluster, holder):
+    other = standby_of(cluster, holder)
+    with dropping("meta protocol ip"), staying_on(cluster, holder):
+        pass
+
+    run("ip", "link", "set", holder.name, "down")
+    wait_until_served_by(other)
+    assert only_holder(cluster.hosts) is other
+    run("ip", "link", "set", holder.name, "up")
+
+    # The switch stops forwarding, but the host keeps its link.
+    run("ip", "link", "set", other.name, "nomaster")
+    wait_until_served_by(holder)
+    time.sleep(STEADY_SECONDS)
+    run("ip", "link", "set", other.name, "master", "lan")
+    with staying_on(cluster, holder):
+        assert only_holder(cluster.hosts) is holder
+    wait_until_served_by(holder)
+
+
+def test_drain_hands_over(cluster, holder):
+    other = standby_of(cluster, holder)
+    holder.cli("node", "drain", holder.name)
+    wait_until_served_by(other)
+    assert only_holder(cluster.hosts) is other
+    with staying_on(cluster, other):
+        holder.cli("node", "uncordon", holder.name)
+
+
+def test_addresses_of_others(cluster, holder):
+    n1, n2, n3 = cluster.hosts
+    add = ("network", "address", "add")
+    for address in (GATEWAY, n2.address):
+        expect_error(n3, "address_in_use", *add, address)
+    for address in ("192.0.2.255", "203.0.113.7", "127.0.0.2"):
+        expect_error(n1, "bad_address", *add, address)
+    expect_error(n1, "name_taken", *add, ADDRESS)
+    expect_error(n1, "not_found", "network", "address", "rm", "192.0.2.51")
+
+    def is_reported():
+        return any(ADDRESS in text for text in holder.json("network", "status")["warnings"])
+
+    run("ip", "address", "add", f"{ADDRESS}/32", "dev", "lan")
+    try:
+        eventually("holders beside another machine", lambda: holders(cluster.hosts), [])
+        eventually("a warning", is_reported, True)
+    finally:
+        run("ip", "address", "delete", f"{ADDRESS}/32", "dev", "lan")
+    wait_until_served_by(only_holder(cluster.hosts))
+    eventually("a warning", is_reported, False)
