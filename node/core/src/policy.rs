@@ -16,4 +16,5 @@ pub(crate) mod replacement;
 pub(crate) mod rollback;
 pub mod rollout;
 pub(crate) mod standby;
+pub(crate) mod surge;
 pub(crate) mod volumes;

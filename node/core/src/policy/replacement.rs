@@ -6,7 +6,7 @@ use gossip_core::slot::{ClaimRank, Generation, SlotId};
 use gossip_core::spec::{Heal, JobKind, JobSpec};
 
 use super::rollout::{Roll, does_the_same};
-use super::{feasibility, placer};
+use super::{feasibility, placer, surge};
 use crate::cluster::Cluster;
 use crate::view::View;
 
@@ -18,13 +18,20 @@ pub(crate) fn roll(cluster: &Cluster, job: &JobId) -> Option<Roll> {
 /// Whether any node's copy has its turn, and may be stopped for it at any moment.
 pub(crate) fn is_to_make_way(view: View<'_>, holder: &NodeId, claim: &Claim, roll: &Roll) -> bool {
     claim.generation < roll.generation(&claim.slot)
-        && (roll.goes_first(&claim.slot) || !serves_on(view.cluster, claim))
+        && stops_for_successor(view.cluster, claim, roll)
         && feasibility::has_successor(
             view,
             holder,
             &claim.slot,
             (&claim.generation, &roll.newest()),
         )
+}
+
+/// Whether a replica whose turn it is stops before its successor starts.
+pub(crate) fn stops_for_successor(cluster: &Cluster, claim: &Claim, roll: &Roll) -> bool {
+    roll.goes_first(&claim.slot)
+        || !serves_on(cluster, claim)
+        || surge::covers(cluster, &claim.slot, roll)
 }
 
 /// Whether a copy goes on until its successor is ready. One that is not ready has nothing to

@@ -241,7 +241,9 @@ fn stage(
     if ready == Some(*newest) {
         // Where it started first, the one before it takes room until it is gone.
         let starts_first = state.spec(&newest.spec).is_some_and(|it| it.update.starts_first);
-        let is_double = starts_first && living().any(|claim| claim.generation < *newest);
+        let is_double = starts_first
+            && (living().any(|claim| claim.generation < *newest)
+                || super::surge::of(state, slot, &is_lost).is_some());
         return if is_double { Stage::Between(*newest) } else { Stage::Settled(*newest) };
     }
     let claimed = state.claims(slot).map(|(node, claim)| claim.rank(*node));

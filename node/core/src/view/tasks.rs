@@ -60,7 +60,9 @@ impl View<'_> {
             dependencies::waits_for_other(self, job).or_else(|| is_full.then(others));
         let mut views = Vec::new();
         let beyond = match all {
-            Ended::Hidden if !spec.global => self.cluster.state().unsettled(job).cloned().collect(),
+            Ended::Hidden if !spec.global && !spec.update.starts_first => {
+                self.cluster.state().unsettled(job).cloned().collect()
+            }
             Ended::Hidden | Ended::Shown => self.former_slots(job),
         };
         for slot in spec.slots(job).chain(beyond.iter().cloned()) {
@@ -127,13 +129,12 @@ impl View<'_> {
         };
         let versions =
             intent.generations.iter().filter_map(|it| self.cluster.state().spec(&it.spec));
-        let beyond = versions.flat_map(|spec| &spec.groups).flat_map(|group| {
+        let groups = versions.flat_map(|spec| spec.groups.iter().map(move |group| (spec, group)));
+        let beyond = groups.flat_map(|(spec, group)| {
             let kept = now.group(&group.name).map_or(0, |it| it.count);
-            (kept + 1..=group.count).map(|index| SlotId {
-                job: *job,
-                group: group.name.clone(),
-                index,
-            })
+            // Surge replicas have slots beyond the count.
+            let slots = group.count << u32::from(spec.update.starts_first);
+            (kept + 1..=slots).map(|index| SlotId { job: *job, group: group.name.clone(), index })
         });
         // Of a service on each node no version says how many there were.
         let claimed = now.groups.iter().filter(|_| now.global).flat_map(|group| {

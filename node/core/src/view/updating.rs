@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{View, probes};
 use crate::policy::rollout::does_the_same;
-use crate::policy::{feasibility, placer, replacement, volumes};
+use crate::policy::{feasibility, placer, replacement, surge, volumes};
 use crate::worker::allocation::STUCK_AFTER;
 use crate::worker::sidecar::KEEPS_ENDING;
 
@@ -52,15 +52,22 @@ impl View<'_> {
             all += 1;
             let is_new =
                 |it: &Generation| does_the_same(self.cluster.state(), &slot.group, it, &newest);
-            if best.is_some_and(|(_, claim)| is_new(&claim.generation) && claim.is_ready()) {
+            let surge = surge::of(self.cluster.state(), &slot, |node| self.cluster.is_lost(node));
+            let is_waiting =
+                |(_, claim): (_, &Claim)| !is_new(&claim.generation) || claim.is_ready();
+            let best = surge.filter(|_| best.is_some_and(is_waiting)).or(best);
+            if surge.is_none()
+                && best.is_some_and(|(_, claim)| is_new(&claim.generation) && claim.is_ready())
+            {
                 told.updated += 1;
             } else if is_new(&roll.generation(&slot)) {
                 told.held = false;
                 let (waits_for, stuck) = self.what_keeps(&slot, best, &newest);
                 if !told.stuck && (stuck || told.waits_for.is_empty()) {
                     (told.waits_for, told.stuck) = (waits_for, stuck);
-                    told.unplaced =
-                        best.is_none_or(|(_, claim)| replacement::serves_on(self.cluster, claim));
+                    told.unplaced = surge.is_none()
+                        && best
+                            .is_none_or(|(_, claim)| replacement::serves_on(self.cluster, claim));
                 }
             }
         }
@@ -74,15 +81,14 @@ impl View<'_> {
         best: Option<(&NodeId, &Claim)>,
         newest: &Generation,
     ) -> (String, bool) {
-        let index = slot.index;
+        let index = best.map_or(slot.index, |(_, claim)| claim.slot.index);
         let Some((node, claim)) = best else {
             return (format!("replica {index}, which is not scheduled yet"), false);
         };
         let copy = format!("replica {index} on {}", self.cluster.node_name(node));
         if !does_the_same(self.cluster.state(), &slot.group, &claim.generation, newest) {
             if replacement::serves_on(self.cluster, claim) {
-                let waits =
-                    "which keeps running until another node runs its replacement (start-first)";
+                let waits = "which keeps running until a node has capacity and ports for its replacement (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
             let blocker = placer::update_blocker(self.cluster, &slot.job);

@@ -19,6 +19,7 @@ mod seniority;
 pub(crate) mod shared_network;
 pub(crate) mod sidecars;
 pub(crate) mod stop;
+mod surge;
 
 use std::collections::BTreeMap;
 

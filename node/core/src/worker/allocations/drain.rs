@@ -32,6 +32,7 @@ use crate::worker::allocation::{Allocation, Cause};
 /// How this node is being emptied, by the clock of this start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Emptying {
+    pub(super) since: Moment,
     /// When what is left is stopped.
     until: Moment,
     leaves_files: bool,
@@ -40,7 +41,7 @@ pub(super) struct Emptying {
 impl Emptying {
     pub(super) fn new(now: Now, said: Emptied) -> Self {
         let left = Duration::from_millis(said.until.0.saturating_sub(now.wall.0).min(LATEST_MS));
-        Self { until: now.moment + left, leaves_files: said.leaves_files }
+        Self { since: now.moment, until: now.moment + left, leaves_files: said.leaves_files }
     }
 }
 
@@ -146,7 +147,9 @@ impl Allocations {
 
     /// Starts or cancels the drain according to this node's card.
     pub(crate) fn apply_card(&mut self, cluster: &Cluster, now: Now) {
-        self.emptying = cluster.card().emptied.map(|said| Emptying::new(now, said));
+        let since = self.emptying.map_or(now.moment, |emptying| emptying.since);
+        self.emptying =
+            cluster.card().emptied.map(|said| Emptying { since, ..Emptying::new(now, said) });
     }
 }
 

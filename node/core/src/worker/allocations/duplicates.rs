@@ -117,7 +117,10 @@ impl Allocations {
         // A successor that was to start first is no double.
         let is_planned = own.generation < rank.generation
             && cluster.state().spec(&rank.generation.spec).is_some_and(|it| it.update.starts_first);
-        let is_planned = is_planned || super::drain::is_replacing(cluster, slot);
+        // Nor is the replacement that a drain has asked for.
+        let is_planned = is_planned
+            || (self.emptying.is_some_and(|emptying| signed(emptying.since) <= since)
+                && super::drain::is_replacing(cluster, slot));
         if replacement::outranks(cluster, &rank, &own)
             && !is_planned
             && let Some((_, it)) = self.by_id.range_mut(AllocationId::first(slot)..).next()

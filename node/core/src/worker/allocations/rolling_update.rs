@@ -12,7 +12,8 @@
 //! can again; one that was only told to take none leaves the slot to the others.
 //!
 //! Where the successor is to start first nobody makes way: it is placed on another node, and the
-//! older copy yields as to any better claim, once that one says that it is ready.
+//! older copy yields as to any better claim, once that one says that it is ready. Without another
+//! node, a surge replica serves meanwhile.
 
 use gossip_core::container::ImageSpec;
 use gossip_core::fact::{Entry, Record};
@@ -62,9 +63,7 @@ impl Allocations {
         roll: &Roll,
         out: &mut Outbox,
     ) {
-        let goes = |it: &&Allocation| {
-            roll.goes_first(&id.slot) || !replacement::serves_on(cx.cluster, &it.claim)
-        };
+        let goes = |it: &&Allocation| replacement::stops_for_successor(cx.cluster, &it.claim, roll);
         let Some(it) = self.by_id.get(id).filter(goes) else { return };
         let is_told = cx.cluster.card().cordoned;
         let leaves_it = is_told

@@ -21,7 +21,7 @@ use crate::event::What;
 use crate::outbox::Outbox;
 use crate::policy::promise::{READY_BY, READY_WITH_FILES_BY};
 use crate::policy::rollout::Roll;
-use crate::policy::{job_status, replacement, volumes};
+use crate::policy::{job_status, replacement, surge, volumes};
 use crate::worker::allocation::{Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
 
@@ -57,6 +57,9 @@ impl Allocations {
             let is_late = self.is_late(cx.cluster, now, &id, out);
             let Some(it) = self.by_id.get_mut(&id) else { continue };
             seniority::note_readiness(now.moment, it);
+            if roll.as_ref().is_some_and(|roll| surge::is_needed(cx.cluster, &it.claim, roll)) {
+                continue;
+            }
             if is_overdue
                 || is_not_meant(cx.cluster, it)
                 || !cx.cluster.state().is_wanted(&id.slot, &it.generation)
@@ -81,6 +84,7 @@ impl Allocations {
                 if let Some(roll) = roll.as_ref().filter(|roll| it.generation < roll.newest()) {
                     self.keep_up(cx.cluster, &id, roll.newest(), out);
                     self.make_way(cx, now, &id, roll, out);
+                    self.start_surge(cx, (now, dice), &id, roll, out);
                 }
             }
         }

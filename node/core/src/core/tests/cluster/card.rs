@@ -235,6 +235,9 @@ fn a_drain_promises_the_same_room_to_one_copy_alone() {
     cluster.starts_wait = true;
     cluster.ask(1, drain(20_000, false));
     cluster.run(5000);
+    assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, 4));
+    cluster.mail.extend(cluster.late.drain(..));
+    cluster.run(6000);
     assert_eq!((on(&cluster, 0), on(&cluster, 1)), (1, 3));
 }
 
@@ -290,7 +293,7 @@ fn what_is_on_each_node_leaves_a_drained_one_last() {
     cluster.run(2000);
     assert_eq!(on(&cluster, 1), 2);
     cluster.ask(0, cordon(false));
-    cluster.run(3000);
+    cluster.run(11_000);
     assert_eq!((on(&cluster, 0), on(&cluster, 1)), (2, 0));
 }
 

@@ -279,3 +279,39 @@ fn a_copy_that_was_rescheduled_long_after_an_update_does_not_take_it_back() {
     cluster.run(3000);
     assert_eq!(versions(&cluster), [Some(2); 3]);
 }
+
+fn alone() -> Cluster {
+    let mut cluster = Cluster::new(&[1000]);
+    cluster.ask(0, submit(100));
+    cluster
+}
+
+#[test]
+fn a_single_node_keeps_all_replicas_ready_and_adds_one_at_a_time() {
+    let mut cluster = alone();
+    update(&mut cluster, 0, next(true, false));
+    for _ in 0..500 {
+        let ready = cluster.cores[0].state().all_claims().filter(|(_, claim)| claim.is_ready());
+        assert!(ready.count() >= 3 && cluster.tasks.len() <= 4, "{:?}", cluster.places());
+        cluster.run(10);
+    }
+    assert_eq!((versions(&cluster), cluster.tasks.len()), (vec![Some(2); 3], 3));
+    assert_eq!(cluster.cores[0].job_view(&job()).expect("known").updating, None);
+}
+
+#[test]
+fn a_failed_surge_replica_rolls_back_and_costs_no_replica() {
+    let mut cluster = alone();
+    let before: Vec<_> = cluster.tasks.keys().cloned().collect();
+    let mut spec = next(true, true);
+    spec.update.monitor_ms = 60_000;
+    update(&mut cluster, 0, spec);
+    cluster.run(100);
+    let (at, id) =
+        cluster.tasks.keys().find(|(_, id)| id.slot.index == 4).cloned().expect("it runs");
+    cluster.tasks.remove(&(at, id.clone()));
+    cluster.mail.push_back((at, Input::Ended { id, end: TaskEnd::Exited { code: 1 } }));
+    cluster.run(10_000);
+    assert_eq!(cluster.tasks.keys().cloned().collect::<Vec<_>>(), before);
+    assert_eq!(cluster.cores[0].job_view(&job()).expect("known").updating, None);
+}
