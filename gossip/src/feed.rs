@@ -109,6 +109,9 @@ pub(crate) enum Command {
     Seek(Vec<String>, oneshot::Sender<usize>),
     /// How far each log is on the disk.
     Heads(oneshot::Sender<Vector>),
+    Metered(bool),
+    /// Answered with the members that are heard, now and later.
+    Heard(oneshot::Sender<tokio::sync::watch::Receiver<BTreeSet<NodeId>>>),
     Stop,
 }
 
@@ -206,6 +209,8 @@ pub(crate) struct Feed {
     connections: BTreeMap<NodeId, Connection>,
     /// Who was heard since the agent was told last.
     heard: BTreeSet<NodeId>,
+    /// Whose signs of life are on time, for those outside of the loop.
+    punctual: tokio::sync::watch::Sender<BTreeSet<NodeId>>,
     /// For how many the ring vouched then.
     vouched: usize,
     /// Who lives beyond the neighbours may be other than the gate was told.
@@ -266,6 +271,7 @@ impl Feed {
             watching,
             connections: BTreeMap::new(),
             heard: BTreeSet::new(),
+            punctual: tokio::sync::watch::Sender::default(),
             vouched: 0,
             is_gate_behind: false,
             adverts: adverts::Adverts::default(),
@@ -460,6 +466,12 @@ impl Feed {
             }
             Command::Heads(answer) => {
                 let _asker_is_gone = answer.send(self.sync.heads());
+            }
+            Command::Metered(is_metered) => {
+                self.watch(gossip_core::watch::Input::Metered(is_metered))
+            }
+            Command::Heard(answer) => {
+                let _asker_is_gone = answer.send(self.punctual.subscribe());
             }
             Command::Stop => {}
         }

@@ -113,6 +113,20 @@ impl Gossip {
         }
     }
 
+    /// On metered links, a connection is checked only every 20 s, unless it is in use.
+    pub async fn set_metered(&self, is_metered: bool) {
+        let _ended = self.0.commands.send(Command::Metered(is_metered)).await;
+    }
+
+    /// The members whose signs of life are on time. `None` once gossip has ended.
+    pub async fn heard(
+        &self,
+    ) -> Option<tokio::sync::watch::Receiver<std::collections::BTreeSet<NodeId>>> {
+        let (answer, answered) = oneshot::channel();
+        self.0.commands.send(Command::Heard(answer)).await.ok()?;
+        answered.await.ok()
+    }
+
     /// Opens a stream to the HTTP API of a member that is connected, or is known to live and
     /// answers a dial within seconds.
     pub async fn open_stream(&self, to: NodeId) -> Result<PeerStream, OpenStreamError> {

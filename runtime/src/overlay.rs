@@ -3,6 +3,7 @@
 //! Invariant: after a successful [`Runtime::apply_overlay`], every running container that has an
 //! overlay address is plugged into the daemon that runs now.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -13,7 +14,7 @@ use crate::container::Network;
 use crate::control::Runtime;
 use crate::launch::{Place, TaskId};
 use crate::net::overlay::{Config, Peer, Plan, Session, Status};
-use crate::net::{self, NetworkFacts};
+use crate::net::{self, NetworkFacts, Subnet};
 use crate::supervisor::{ETC, network_namespace};
 use crate::watch::{Shared, blocking};
 use crate::{record, spare};
@@ -22,11 +23,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The session with the daemon, while one is wanted.
 #[derive(Debug, Default)]
-pub(crate) struct Overlay(Mutex<Option<Session>>);
+pub(crate) struct Overlay {
+    session: Mutex<Option<Session>>,
+    /// The blocks of the members that the agent hears.
+    vouched: Mutex<BTreeSet<Subnet>>,
+}
 
 impl Overlay {
     fn session(&self) -> MutexGuard<'_, Option<Session>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn vouched(&self) -> MutexGuard<'_, BTreeSet<Subnet>> {
+        self.vouched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// If the daemon is gone, the next update replaces it.
+    fn vouch(&self, session: &mut Session) {
+        let vouched = self.vouched().clone();
+        let _ = session.vouch(vouched);
     }
 }
 
@@ -60,6 +75,7 @@ impl Shared {
             }
         };
         let session = slot.insert(session);
+        self.overlay.vouch(session);
         *ingress = session.published();
         drop(ingress);
         for (id, number) in self.loans.overlay_numbers() {
@@ -136,6 +152,15 @@ impl Runtime {
     ) -> Result<(Status, bool), String> {
         let shared = Arc::clone(self.shared());
         blocking(move || shared.apply_overlay(&config, plan)).await.map_err(|it| it.to_string())?
+    }
+
+    /// Tells the daemon which nodes the agent hears, by their blocks. It probes the others at once.
+    pub async fn vouch_for(&self, blocks: BTreeSet<Subnet>) {
+        let shared = Arc::clone(self.shared());
+        *shared.overlay.vouched() = blocks;
+        let tell =
+            move || shared.overlay.session().as_mut().map(|session| shared.overlay.vouch(session));
+        let _ = blocking(tell).await;
     }
 
     /// Cuts a running container off from all that is outside the cluster network, or undoes that.

@@ -1,4 +1,4 @@
-"""Compare the cluster network with wireguard-go, nebula and Caddy. Use a release build.
+"""Compare the cluster network with wireguard-go, nebula, Caddy and keepalived. Use a release build.
 
 Starling's tunnel runs in userspace and is measured between two containers. wireguard-go and nebula
 are measured between the same two hosts, so their packets cross fewer interfaces. The candidates
@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from . import bench_failover, bench_idle
 from .cluster import Cluster
 from .common import (
     Arg,
@@ -48,6 +49,7 @@ PACKAGES = [
     *("caddy", "curl", "iperf3", "iputils-ping", "nebula", "procps", "wireguard-go"),
     *("wireguard-tools", "wrk"),
 ]
+PARTS = ["throughput", "failover", "idle"]
 ROUNDS = 3
 MTU = 1420
 SETTLE_SECONDS = 3
@@ -65,16 +67,27 @@ Link = tuple[Sequence[Arg], str]
 def main() -> int:
     parser = argument_parser("bench network", __doc__)
     parser.add_argument("--seconds", type=int, default=3, help="length of a round (default: 3)")
+    parser.add_argument("--only", choices=PARTS, help="run one part")
     args = parser.parse_args()
     apt_install(*HOST_PACKAGES, *PACKAGES)
+    os.environ["STARLING_USERSPACE_WIREGUARD"] = "1"
+    report = Report()
+    if args.only in (None, "failover"):
+        bench_failover.measure(args.starling, report)
+    if args.only in (None, "idle"):
+        bench_idle.measure(args.starling, report)
+    if args.only in (None, "throughput"):
+        throughput(args.starling, args.seconds, report)
+    return report.finish()
+
+
+def throughput(binary: Path, seconds: int, report: Report) -> None:
     archive = toolbox_archive()
     enter_private_namespaces()
-    os.environ["STARLING_USERSPACE_WIREGUARD"] = "1"
-
     with (
         scratch_dir() as scratch,
         own_resolv_conf(scratch),
-        host_cluster(args.starling, 2, scratch) as hosts,
+        host_cluster(binary, 2, scratch) as hosts,
         ExitStack() as servers,
     ):
         cluster = Cluster(hosts, scratch)
@@ -87,12 +100,11 @@ def main() -> int:
         links["nebula"] = nebula(hosts, scratch, servers)
         for name, (prefix, address) in links.items():
             wait_until(name, partial(run, *prefix, "ping", "-c", "1", "-W", "1", address))
-        speeds = medians("Mbit/s", {n: partial(iperf, it, args.seconds) for n, it in links.items()})
+        speeds = medians("Mbit/s", {n: partial(iperf, it, seconds) for n, it in links.items()})
         delays = medians("µs round trip", {name: partial(ping, it) for name, it in links.items()})
         urls = proxies(cluster, servers)
-        rates = medians("requests/s", {n: partial(wrk, it, args.seconds) for n, it in urls.items()})
+        rates = medians("requests/s", {n: partial(wrk, it, seconds) for n, it in urls.items()})
 
-    report = Report()
     rival = max(("wireguard-go", "nebula"), key=lambda name: speeds[name])
     for what, ratio, least in (
         (f"throughput against {rival}", speeds["starling"] / speeds[rival], MIN_THROUGHPUT_RATIO),
@@ -110,7 +122,6 @@ def main() -> int:
     with report.test(f"an idle node needs {idle:.1f} MiB more"):
         if idle > MAX_IDLE_MIB:
             raise Failure(f"the target is at most {MAX_IDLE_MIB} MiB")
-    return report.finish()
 
 
 def medians(unit: str, candidates: Mapping[str, Callable[[], float]]) -> dict[str, float]:

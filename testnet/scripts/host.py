@@ -2,18 +2,17 @@
 
 Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
 the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
-replicated volume, and `shares` tests NFS and SMB volumes.
+replicated volume, `shares` NFS and SMB volumes, and `tunnel` the kernel's WireGuard.
 """
 
 import argparse
-import json
 import platform
 import subprocess
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from . import host_mirror, host_shares
+from . import host_mirror, host_shares, host_tunnel
 from .common import (
     Failure,
     Report,
@@ -31,7 +30,7 @@ from .deb import package
 from .host_guest import OUTSIDE_PAGE, OUTSIDE_SERVER, Guest
 from .host_unit import BUSYBOX, RUN, START_TIMEOUT, UNIT, Scenario, Step, agent_pid, restart_agent
 
-SCENARIOS = ["applications", "mirror", "shares"]
+SCENARIOS = ["applications", "mirror", "shares", "tunnel"]
 IMAGES = ["nginx", "postgres"]
 NGINX_PORT = 8080
 POSTGRES_PORT = 5432
@@ -130,6 +129,8 @@ def prepare(name: str, firewalls: list[str]) -> Scenario:
         return host_mirror.scenario()
     if name == "shares":
         return host_shares.scenario()
+    if name == "tunnel":
+        return host_tunnel.scenario()
     return applications(firewalls)
 
 
@@ -160,8 +161,6 @@ def applications(firewalls: list[str]) -> Scenario:
     }
     tests: dict[str, Step] = {
         "a container reaches an outside server": check_outbound,
-        "two nodes connect with the kernel's WireGuard": partial(check_tunnel, kind="kernel"),
-        "the kernel's WireGuard connects to boringtun": partial(check_tunnel, kind="userspace"),
         "tasks keep their pids when the unit restarts": restart_unit,
         "new tasks start with memory limits after the restart": check_new_tasks,
         "nginx and the row are back after a reboot": reboot,
@@ -212,51 +211,6 @@ def restart_unit(guest: Guest) -> None:
         guest.run(f"starling exec {job}.1 true")
     expect("task pids", task_pids(guest), tasks)
     check_applications(guest)
-
-
-def check_tunnel(guest: Guest, kind: str) -> None:
-    """Form a second cluster in the guest. Its first node has the kernel's tunnel."""
-    kinds = {"a": "kernel", "b": kind}
-    # Each node has its own network namespace, so the unit's bridge and routes are not involved.
-    cli = {
-        node: f"nsenter --net=/run/netns/{node} env "
-        + ("STARLING_USERSPACE_WIREGUARD=1 " if its == "userspace" else "")
-        + f"starling --data /var/tmp/{kind}-{node}"
-        for node, its in kinds.items()
-    }
-    guest.upload(image_archive("busybox"), "/tmp/busybox.tar")
-    try:
-        guest.run("ip netns add a; ip netns add b")
-        guest.run("ip link add lan-a netns a type veth peer name lan-b netns b")
-        for number, node in enumerate(kinds, 1):
-            guest.run(
-                f"ip -n {node} address add 198.51.100.{number}/24 dev lan-{node}; "
-                f"ip -n {node} link set lo up; ip -n {node} link set lan-{node} up"
-            )
-        flags = "--no-service --mdns=false --name"
-        guest.run(f"{cli['a']} up {flags} a; {cli['a']} invite -q | {cli['b']} join - {flags} b")
-        serve = "head -c 1000000 /dev/zero >/tmp/large; exec httpd -f -h /tmp"
-        for node in kinds:
-            guest.run(
-                f"{cli[node]} image load -i /tmp/busybox.tar; {cli[node]} run -d --pull never "
-                f"--name on-{node} --replicas 1 --constraint node.hostname=={node} --init "
-                f"{BUSYBOX} sh -c '{serve}'"
-            )
-        for node, peer in (("a", "b"), ("b", "a")):
-            download = f"{cli[node]} exec on-{node}.1 timeout 60 wget -qO /tmp/copy on-{peer}/large"
-            wait_until(f"{node} to reach {peer}", partial(guest.run, download), START_TIMEOUT, 2)
-            guest.run(f"{cli[node]} exec on-{node}.1 cmp /tmp/copy /tmp/large")
-        for node, its in kinds.items():
-            status = json.loads(guest.output(f"{cli[node]} network status --json"))
-            expect(f"tunnel of {node}", status["tunnel"], its)
-    except Failure as failure:
-        views = "; ".join(f"{it} network status || :; {it} ps -a || :" for it in cli.values())
-        logs = f"tail -n 15 $(find /var/tmp/{kind}-? -name agent.log -o -name network.log)"
-        result = guest.run(f"{views}; {logs}", check=False)
-        raise Failure(f"{failure}\n{result.stdout}{result.stderr}") from failure
-    finally:
-        for node in kinds:
-            guest.run(f"{cli[node]} down --stop-tasks || :; ip netns delete {node}", check=False)
 
 
 def check_new_tasks(guest: Guest) -> None:

@@ -3,11 +3,15 @@
 //! Where all are connected, each pair exchanges a sign of life every second. Among many a
 //! connection is quiet while the ring vouches for its peer, and is asked only when something was
 //! said on it. Either way one that owes an answer for too long is closed, and nothing else follows.
+//!
+//! On metered links two members that both say so keep their connection quiet as well. It is asked
+//! every 20 s, and its peer counts as heard while it owes no answer.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use gossip_core::id::NodeId;
-use gossip_core::watch::{Input, Need};
+use gossip_core::watch::{BEAT, Input, Need};
 use gossip_core::wire::Frame;
 use libp2p::swarm::Swarm;
 use rand::seq::IteratorRandom as _;
@@ -26,6 +30,15 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Among many, seconds between two comparisons of all that is held with a neighbour.
 const COMPARED_EVERY: u64 = 60;
+
+/// The same where all are connected, once nothing has happened for that long. Until then it is one.
+const IDLE_COMPARED_EVERY: u64 = 15;
+
+/// On metered links the lesser member asks after this silence. NAT routers forget after 30 s.
+const METERED_SILENCE: Duration = Duration::from_secs(20);
+
+/// The greater member asks so much later.
+const COURTESY: Duration = Duration::from_secs(2);
 
 /// For so long after something happened ticks keep their pace; then the watch sets it.
 const STIRRED_FOR: Duration = Duration::from_secs(2);
@@ -66,6 +79,11 @@ impl Feed {
         if is_beat || !is_quiet || !self.heard.is_empty() {
             self.tell_heard(is_beat, now);
         }
+        if self.punctual.receiver_count() > 0 {
+            let punctual: BTreeSet<_> =
+                self.watching.punctual(now).chain(self.quiet_peers(now)).collect();
+            self.punctual.send_if_modified(|known| std::mem::replace(known, punctual) != *known);
+        }
         if is_beat {
             self.on_beat(now, swarm);
             self.beat = now;
@@ -76,12 +94,25 @@ impl Feed {
         }
     }
 
+    /// The metered connections whose peers owe no answer for longer than a beat.
+    fn quiet_peers(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        let all = self.connections.iter().take_while(|_| self.watching.watch.is_metered());
+        all.filter(move |(node, peer)| {
+            !self.is_talkative(node) && peer.awaited.is_none_or(|since| now < since + BEAT)
+        })
+        .map(|(node, _)| *node)
+    }
+
     /// Tells the agent who lives: together, for each event wakes it.
     fn tell_heard(&mut self, is_beat: bool, now: Instant) {
         let vouched = self.watching.watch.vouched().count();
         let before = std::mem::replace(&mut self.vouched, vouched);
         if before != vouched || (is_beat && self.is_gate_behind) {
             self.tell_gate_of_agents();
+        }
+        if is_beat {
+            let quiet: Vec<_> = self.quiet_peers(now).collect();
+            self.heard.extend(quiet);
         }
         let watch = &self.watching.watch;
         let mut heard = Vec::from_iter(std::mem::take(&mut self.heard));
@@ -106,7 +137,12 @@ impl Feed {
         let watch = &self.watching.watch;
         // Whatever is lost with a connection is told when the next is made; this is for what nobody
         // thought of.
-        let is_due = !watch.is_sparse() || self.watching.second(now).is_multiple_of(COMPARED_EVERY);
+        let every = match now.duration_since(self.stirred).as_secs() {
+            _ if watch.is_sparse() || watch.is_metered() => COMPARED_EVERY,
+            IDLE_COMPARED_EVERY.. => IDLE_COMPARED_EVERY,
+            _ => 1,
+        };
+        let is_due = self.watching.second(now).is_multiple_of(every);
         let chosen = is_due.then(|| watch.spreads_to().choose(&mut rand::rng())).flatten();
         if let Some(node) = &chosen {
             self.sync.vector(node).iter().for_each(|frame| self.send(node, frame));
@@ -126,21 +162,28 @@ impl Feed {
 
     /// Whether this node and that peer tell each other every second that they live.
     pub(super) fn is_talkative(&self, node: &NodeId) -> bool {
-        !self.watching.watch.is_sparse() || self.watching.watch.need_at(node) == Need::All
+        let watch = &self.watching.watch;
+        !(watch.is_sparse() || watch.is_metered()) || watch.need_at(node) == Need::All
     }
 
     /// Asks a peer for a word where one is needed; since when it owes one.
     fn ask(&mut self, node: &NodeId, now: Instant) -> Option<Instant> {
         let (is_talkative, watch) = (self.is_talkative(node), &self.watching.watch);
+        let silence =
+            METERED_SILENCE + if self.key.id() < *node { Duration::ZERO } else { COURTESY };
         let peer = self.connections.get_mut(node)?;
+        let is_due = watch.is_metered() && now.duration_since(peer.heard) >= silence;
         let is_unanswered = peer.heard < self.beat;
         let has_sent = peer.link.take_has_sent();
         let (asks, since) = if is_talkative {
             // What it said of its needs may have been lost.
-            (watch.is_sparse() && is_unanswered, Some(peer.heard.max(peer.quiet)))
+            (
+                (watch.is_sparse() || watch.is_metered()) && is_unanswered,
+                Some(peer.heard.max(peer.quiet)),
+            )
         } else {
             peer.quiet = now;
-            if !watch.may_be_quiet(node) || (has_sent && is_unanswered) {
+            if is_due || !watch.may_be_quiet(node) || (has_sent && is_unanswered) {
                 peer.awaited.get_or_insert(now);
             }
             (peer.awaited.is_some(), peer.awaited)

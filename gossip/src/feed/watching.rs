@@ -107,6 +107,10 @@ impl Watching {
         at.duration_since(self.origin).as_secs()
     }
 
+    pub(super) fn punctual(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        self.watch.punctual(self.moment(now))
+    }
+
     fn moment(&self, at: Instant) -> Moment {
         Moment(u64::try_from(at.duration_since(self.origin).as_millis()).unwrap_or(u64::MAX))
     }

@@ -13,6 +13,7 @@ mod commands;
 mod directory;
 mod floating;
 mod launch;
+mod liveness;
 mod plan;
 mod ports;
 mod selectors;
@@ -99,6 +100,7 @@ pub(crate) struct Hub {
     seen: Mutex<Seen>,
     withdrawn: Mutex<BTreeSet<Leaving>>,
     resolvers: launch::ResolverFiles,
+    blocks: liveness::Blocks,
 }
 
 #[derive(Debug, Default)]
@@ -106,6 +108,8 @@ struct Updater {
     /// The number of the last update that finished.
     finished: u64,
     is_active: bool,
+    /// As gossip was last told.
+    is_metered: bool,
     /// `None` before the first update, and after one that was cancelled.
     cache: Option<Cache>,
     certificates: plan::Certificates,
@@ -154,6 +158,7 @@ impl Hub {
             seen: Mutex::default(),
             withdrawn: Mutex::default(),
             resolvers: launch::ResolverFiles::default(),
+            blocks: liveness::Blocks::default(),
         }
     }
 
@@ -200,6 +205,7 @@ pub(crate) fn start(manager: &NetworkManager) {
     let stop = || manager.agent.stop.clone();
     manager.agent.tasks.spawn(stop().run_until_cancelled_owned(follow(manager.clone())));
     manager.agent.tasks.spawn(stop().run_until_cancelled_owned(acme::run(manager.clone())));
+    manager.agent.tasks.spawn(stop().run_until_cancelled_owned(liveness::run(manager.clone())));
 }
 
 /// Stops all updates, and the daemon unless it is to keep serving.
@@ -256,6 +262,13 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         return Ok(());
     }
     let directory = &cache.directory;
+    if updater.is_metered != directory.settings.metered {
+        manager.agent.gossip.set_metered(directory.settings.metered).await;
+        updater.is_metered = directory.settings.metered;
+    }
+    let answering = directory.peers.iter().filter(|peer| peer.answers_probes);
+    let blocks = answering.map(|peer| (peer.id, directory.block(peer.block))).collect();
+    hub.blocks.send_if_modified(|known| std::mem::replace(known, blocks) != *known);
     let has_services = !directory.services.is_empty() || !directory.floating.is_empty();
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {

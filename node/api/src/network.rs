@@ -119,6 +119,9 @@ pub struct OverlayView {
     pub https_port: u16,
     pub acme_directory: String,
     pub acme_email: Option<String>,
+    /// Whether idle traffic is reduced, and failures are detected later.
+    #[serde(default)]
+    pub metered: bool,
     /// This node's part of the subnet.
     pub block: Option<String>,
     /// `kernel` or `userspace`, once this node's tunnel runs.
@@ -171,6 +174,9 @@ pub struct ConfigureOverlay {
     pub acme_email: Option<String>,
     /// PEM certificates to trust for the ACME directory.
     pub acme_ca: Option<String>,
+    /// Whether to reduce idle traffic, and detect failures later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metered: Option<bool>,
 }
 
 impl ConfigureOverlay {
@@ -188,6 +194,7 @@ impl ConfigureOverlay {
             acme_directory: self.acme_directory.unwrap_or(old.acme_directory),
             acme_email: optional(self.acme_email, old.acme_email),
             acme_ca: optional(self.acme_ca, old.acme_ca),
+            metered: self.metered.unwrap_or(old.metered),
         };
         let is_ca =
             |it: &String| it.len() <= CA_BYTES_MAX && it.contains("-----BEGIN CERTIFICATE-----");

@@ -21,6 +21,7 @@ mod host_ports;
 mod host_routes;
 mod ingress;
 mod links;
+mod mtu;
 mod names;
 mod plan;
 mod pools;

@@ -39,6 +39,7 @@ pub(super) struct Link {
     pub(super) group: u32,
     pub(super) is_up: bool,
     pub(super) has_carrier: bool,
+    pub(super) sent_bytes: u64,
     /// Set for an Ethernet interface that uses ARP.
     pub(super) mac: Option<Mac>,
 }
@@ -386,6 +387,7 @@ fn link(message: LinkMessage) -> Link {
             {
                 link.mac = bytes.try_into().ok().map(Mac);
             }
+            LinkAttribute::Stats64(counters) => link.sent_bytes = counters.tx_bytes,
             LinkAttribute::Group(group) => link.group = group,
             LinkAttribute::Controller(bridge) => link.on = Some(bridge),
             LinkAttribute::LinkInfo(info) => {

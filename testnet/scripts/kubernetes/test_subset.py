@@ -177,6 +177,21 @@ def test_ingress(target: Target) -> None:
     eventually("the route to be removed", pages, [""] * 3)
 
 
+def test_load_balancer_address(target: Target) -> None:
+    kubectl, host, address = target.kubectl, target.hosts[0], "192.0.2.50"
+    spec = {"type": "LoadBalancer", "selector": {"app": "public"}, "ports": [{"port": 8080}]}
+    server = pod("public", SERVE, READY)
+    server["metadata"]["labels"] = {"app": "public"}
+    kubectl.apply(server, manifest("Service", "public", spec=spec))
+    host.cli("network", "address", "add", address)
+    kubectl.wait("jsonpath={.status.loadBalancer.ingress[0].ip}=" + address, "service/public")
+    expect("column", [it["EXTERNAL-IP"] for it in kubectl.table("services")], [address])
+    get = partial(run, "curl", "-fsSm5", f"http://{address}:8080/")
+    expect("page", wait_until("the pod", get, TIMEOUT).stdout, "public\n")
+    host.cli("network", "address", "rm", address)
+    kubectl("delete", "service", "public")
+
+
 def test_refusals(target: Target) -> None:
     kubectl = target.kubectl
     base = f"/api/v1/namespaces/{kubectl.namespace}"

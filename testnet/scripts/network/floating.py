@@ -10,17 +10,17 @@ from ..volumes.steps import TIMEOUT
 ADDRESS = "192.0.2.50"
 
 
-def holders(hosts: Sequence[Host]) -> list[Host]:
+def holders(hosts: Sequence[Host], address: str = ADDRESS) -> list[Host]:
     """Return the hosts whose kernel has the address."""
-    show = ["ip", "-json", "address", "show", "to", ADDRESS]
+    show = ["ip", "-json", "address", "show", "to", address]
     return [
         host for host in hosts if host.powered and any(json.loads(run(*host.prefix, *show).stdout))
     ]
 
 
-def only_holder(hosts: Sequence[Host]) -> Host:
+def only_holder(hosts: Sequence[Host], address: str = ADDRESS) -> Host:
     def find() -> Host:
-        found = holders(hosts)
+        found = holders(hosts, address)
         expect("number of holders", len(found), 1)
         return found[0]
 

@@ -1,5 +1,6 @@
 """Virtual addresses: who gets connections, also during updates, drains and failures."""
 
+import json
 import signal
 import socket
 import time
@@ -25,6 +26,7 @@ from .steps import (
     expect_no_failure,
     hey,
     nodes,
+    on,
     pool_of,
     ready_tasks,
     reset,
@@ -118,6 +120,18 @@ def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
         n1.cli("node", "drain", n2.name)
         eventually("the drain", lambda: n2.name in tasks_of(cluster, "sole"), False)
         ready_tasks(cluster, "sole")
+
+
+def test_update_on_one_node(cluster: Cluster) -> None:
+    host, url = cluster.first, f"http://{cluster.first.address}:8084/"
+    order = ["--update-order", "start-first", "--update-monitor", "2s"]
+    port = ["-p", "published=8084,target=80,mode=ingress"]
+    start_service(cluster, "pinned", *on(host), *order, *CHECKED, *port)
+    ready_tasks(cluster, "pinned")
+    with outside_load(url):
+        host.cli("update", "pinned", "-e", "VERSION=2")
+    expect("tasks", [task.name for task in ready_tasks(cluster, "pinned").values()], ["pinned.1"])
+    expect("version", json.loads(run(*CURL, url).stdout)["version"], "2")
 
 
 def test_udp_flow_moves(cluster: Cluster) -> None:

@@ -163,6 +163,8 @@ def test_small_path_mtu(cluster: Cluster) -> None:
     clients, web = tasks_of(cluster, "client"), tasks_of(cluster, "web")
 
     def mtu(near: Host, far: Host) -> int:
+        # An idle tunnel is rarely measured.
+        clients[near.name].run("ping", "-c3", "-i0.2", "-W1", "-s900", web[far.name].address)
         peers = near.json("network", "status")["peers"]
         return next(int(it["mtu"] or 0) for it in peers if it["node"] == far.name)
 

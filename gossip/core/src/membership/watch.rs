@@ -140,6 +140,8 @@ pub enum Input {
     Watch(NodeId, u64, Seen),
     /// A member brought a statement that holds.
     Said(Signed),
+    /// Whether links are metered. A node that is connected to all then watches nobody.
+    Metered(bool),
     /// The way to a member and back was timed.
     Timed(NodeId, Duration),
     /// [`Watch::next_tick`] has come, or a moment before it.
@@ -180,6 +182,7 @@ pub struct Watch {
     connected: ByNode<Need>,
     /// Those to keep connections with; `None` where that is everybody.
     near: Option<BTreeSet<NodeId>>,
+    is_metered: bool,
     hearsay: indirect_liveness::Hearsay,
     dials: u64,
     round: u64,
@@ -212,6 +215,7 @@ impl Watch {
             place: place(&me.node),
             connected: ByNode::default(),
             near: None,
+            is_metered: false,
             hearsay: indirect_liveness::Hearsay::default(),
             dials: 0,
             round: 0,
@@ -320,6 +324,10 @@ impl Watch {
             Input::Hears(life, nodes) => {
                 self.take_hearsay(life, nodes);
                 return false;
+            }
+            Input::Metered(is_metered) => {
+                self.is_metered = is_metered;
+                self.members.iter_mut().for_each(|(_, member)| member.listened = now);
             }
             Input::Timed(node, way) => {
                 self.members.get_mut(&node).into_iter().for_each(|member| member.timed(way));
@@ -442,7 +450,7 @@ impl Watch {
     fn misses(&self, node: &NodeId, member: &Member) -> bool {
         match &self.near {
             // A single accuser is believed by nobody: whoever hears as little says so too.
-            None => member.case.accusers().count() == 1,
+            None => !self.is_metered && member.case.accusers().count() == 1,
             // Its watchers may be gone with it, and this node never met it.
             Some(near) => {
                 let is_open = member.case.opinion == Opinion::Alive && !member.has_left;
@@ -496,7 +504,7 @@ impl Watch {
     fn wanted(&self) -> BTreeSet<NodeId> {
         let mut wanted = BTreeSet::new();
         let mut free = 0;
-        for node in self.after_me() {
+        for node in self.after_me().take_while(|_| !self.is_metered()) {
             let Some(member) = self.members.get(&node) else { continue };
             if !member.takes_watches || member.has_left || member.case.opinion != Opinion::Alive {
                 continue;

@@ -101,6 +101,9 @@ pub struct OverlaySettings {
     pub acme_email: Option<String>,
     /// PEM certificates that are trusted for the ACME directory, beside the host's.
     pub acme_ca: Option<String>,
+    /// Trades the time to detect a failure for less idle traffic.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub metered: bool,
 }
 
 impl Default for OverlaySettings {
@@ -113,6 +116,7 @@ impl Default for OverlaySettings {
             acme_directory: "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
             acme_email: None,
             acme_ca: None,
+            metered: false,
         }
     }
 }

@@ -188,6 +188,7 @@ impl NetworkManager {
             https_port: directory.settings.https_port,
             acme_directory: directory.settings.acme_directory.clone(),
             acme_email: directory.settings.acme_email.clone(),
+            metered: directory.settings.metered,
             block: directory.own_block.map(|it| directory.block(it).to_string()),
             port: status.as_ref().map(|it| it.port),
             tunnel: status.and_then(|it| it.tunnel),

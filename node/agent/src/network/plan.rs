@@ -73,6 +73,7 @@ pub(super) fn of(
             })
             .collect(),
         ingress: ingress(directory, certificates, &manager.agent.facts.key),
+        is_metered: directory.settings.metered,
         has_tasks: directory.has_tasks,
         excluded: (directory.excluded.iter())
             .map(|network| runtime::net::Subnet::around(network.addr(), network.prefix_len()))

@@ -89,6 +89,9 @@ pub(crate) struct ConfigureArgs {
     /// Trust the certificates in this PEM file for the ACME directory
     #[arg(long, value_name = "FILE")]
     acme_ca: Option<PathBuf>,
+    /// Reduce idle traffic; a dead node is then noticed within 30 s instead of 5 [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    metered: Option<bool>,
     #[command(flatten)]
     ack: AckArgs,
 }
@@ -142,6 +145,7 @@ pub(crate) async fn run(
                 acme_directory,
                 acme_email,
                 acme_ca,
+                metered,
                 ack,
             } = args;
             let read = |path: PathBuf| {
@@ -157,6 +161,7 @@ pub(crate) async fn run(
                 acme_directory,
                 acme_email,
                 acme_ca,
+                metered,
             };
             client.wait_for_disks(ack);
             done(
@@ -231,6 +236,9 @@ fn status(view: OverlayView, out: Output) -> Result<(), Failed> {
         "routes   HTTP on port {}, HTTPS on port {}",
         view.http_port, view.https_port
     ))?;
+    if view.metered {
+        out.line("links    metered")?;
+    }
     view.warnings.iter().for_each(|it| out.warn(&format!("warning: {it}")));
     let mut table = Table::new(["NODE", "BLOCK", "PATH", "MTU"]);
     for it in view.peers {

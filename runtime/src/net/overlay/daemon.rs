@@ -139,8 +139,11 @@ async fn answer(
     request: Request,
     agent: &mut BufReader<UnixStream>,
 ) -> io::Result<()> {
-    if let Request::Apply(update, host) = request {
-        network.apply(update, host);
+    network.renew_vouching();
+    match request {
+        Request::Apply(update, host) => network.apply(update, host),
+        Request::Vouch(blocks) => network.vouch(blocks),
+        Request::Status => {}
     }
     let mut reply = serde_json::to_vec(&network.status())?;
     reply.push(b'\n');

@@ -71,6 +71,7 @@ pub struct Plan {
     #[serde(skip)]
     pub plain_ports: BTreeSet<(Protocol, u16)>,
     pub floating: Vec<Floating>,
+    pub is_metered: bool,
 }
 
 /// An address that one node of its LAN holds.
@@ -258,6 +259,8 @@ pub(super) enum Request {
     Status,
     /// With the host's address on the bridge.
     Apply(Update, Ipv4Addr),
+    /// The blocks of the members that the agent hears. It holds while requests keep coming.
+    Vouch(BTreeSet<Subnet>),
 }
 
 /// The reply to every request.

@@ -16,7 +16,7 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::links::MTU;
+use super::mtu::MTU;
 use super::plan::{Config, FixedRange};
 use super::{DOCKER_RESOLVER, GATEWAY};
 use crate::net::addresses::{Mac, Subnet};

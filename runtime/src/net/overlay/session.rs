@@ -116,6 +116,7 @@ pub(crate) struct Session {
     routes: HostRoutes,
     audited: Instant,
     uncabled: Vec<String>,
+    vouched: Option<BTreeSet<Subnet>>,
 }
 
 impl Session {
@@ -148,6 +149,7 @@ impl Session {
             routes: HostRoutes::default(),
             audited: Instant::now(),
             uncabled: Vec::new(),
+            vouched: None,
         })
     }
 
@@ -289,6 +291,15 @@ impl Session {
         };
         bridge.republish(&tasks.into_iter().map(ports).collect())?;
         self.uplink = Some(address);
+        Ok(())
+    }
+
+    /// Tells the daemon which members the agent hears, if that has changed.
+    pub(crate) fn vouch(&mut self, blocks: BTreeSet<Subnet>) -> io::Result<()> {
+        if self.vouched.as_ref() != Some(&blocks) {
+            self.daemon.ask(&Request::Vouch(blocks.clone()))?;
+            self.vouched = Some(blocks);
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Watch;
-use super::member::{Line, Member};
+use super::member::{BEAT, Line, Member};
 use crate::by_node::ByNode;
 use crate::id::NodeId;
 use crate::moment::Moment;
@@ -24,6 +24,9 @@ use crate::replica::log::LogId;
 
 /// How long a word vouches for its speaker. Who is not vouched for says one every second.
 const WORD_FOR: Duration = Duration::from_millis(2500);
+
+/// A sign of life that is later than this is overdue.
+const LEEWAY: Duration = Duration::from_millis(250);
 
 /// Nobody waits for the answer of one that was not heard of for so long.
 const GIVEN_UP: Duration = Duration::from_secs(10);
@@ -86,6 +89,16 @@ impl Watch {
     /// All of whom that is known; none where all are connected, and speak for themselves.
     pub fn vouched(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().filter(|(_, it)| self.is_vouched(it)).map(|(node, _)| *node)
+    }
+
+    /// Those whose next sign of life is not overdue. This is far quicker than a verdict.
+    pub fn punctual(&self, now: Moment) -> impl Iterator<Item = NodeId> {
+        let is_punctual = move |member: &Member| match member.line {
+            Line::Open { .. } => now.since(member.heard) <= BEAT + LEEWAY,
+            _ if self.is_sparse() => self.is_vouched(member),
+            _ => member.has_spoken && now.since(member.heard) <= BEAT * 2 + LEEWAY,
+        };
+        self.members.iter().filter(move |(_, member)| is_punctual(member)).map(|(node, _)| *node)
     }
 
     fn is_vouched(&self, member: &Member) -> bool {

@@ -59,6 +59,11 @@ impl Watch {
         self.near.is_some()
     }
 
+    /// Whether connections are quiet to save traffic. A larger cluster needs its watches.
+    pub fn is_metered(&self) -> bool {
+        self.is_metered && !self.is_sparse()
+    }
+
     /// The median of the ways there and back to those that are watched; `None` while nobody is.
     pub fn round_trip(&self) -> Option<Duration> {
         let watched = self.members.iter().filter(|(_, it)| matches!(it.line, Line::Open { .. }));
@@ -76,6 +81,7 @@ impl Watch {
     pub fn need_of(&self, node: &NodeId) -> Need {
         let is_round = self.members.get(node).is_some_and(|it| it.known == Known::Round);
         match &self.near {
+            None if self.is_metered => Need::News,
             None => Need::All,
             Some(near) if near.contains(node) || !is_round => Need::News,
             Some(_) => Need::Nothing,
@@ -91,7 +97,7 @@ impl Watch {
     pub fn may_be_quiet(&self, node: &NodeId) -> bool {
         let is_seen = |it: &Member| matches!(it.line, Line::Unwatched | Line::Open { .. });
         let member = self.members.get(node).filter(|_| self.is_sparse());
-        member.is_some_and(|it| it.known == Known::Round && is_seen(it))
+        self.is_metered() || member.is_some_and(|it| it.known == Known::Round && is_seen(it))
     }
 
     /// Those to whom news is handed on.

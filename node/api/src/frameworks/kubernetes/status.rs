@@ -1,5 +1,7 @@
 //! Derives the objects that clients see from the stored ones and the state of their jobs.
 
+mod nodes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -98,7 +100,7 @@ impl Snapshot {
                 let pods = self.list(Resource::Pod);
                 self.stored(Resource::Service).map(|it| self.endpoints(it, &pods)).collect()
             }
-            Resource::Node => self.nodes.iter().map(node).collect(),
+            Resource::Node => self.nodes.iter().map(nodes::node).collect(),
             Resource::Namespace => {
                 let used: std::collections::BTreeSet<_> = self
                     .documents
@@ -564,38 +566,5 @@ fn job_status(job: &Workload) -> Value {
         "succeeded": view.succeeded,
         "failed": view.failed,
         "conditions": Vec::from_iter(end.map(|it| condition(it, true))),
-    })
-}
-
-fn node(view: &NodeView) -> Value {
-    let architecture = view
-        .details
-        .as_ref()
-        .and_then(|it| gossip_core::container::architecture_of(it.platform.as_deref()?));
-    let mut labels = json!(view.labels);
-    json_patch::merge(
-        &mut labels,
-        &json!({
-            "kubernetes.io/hostname": view.name,
-            "kubernetes.io/os": "linux",
-            "kubernetes.io/arch": architecture,
-        }),
-    );
-    let capacity = json!({
-        "cpu": format!("{}m", view.capacity.cpu_milli),
-        "memory": view.capacity.memory_bytes.to_string(),
-        "nvidia.com/gpu": view.capacity.gpus.to_string(),
-    });
-    json!({
-        "apiVersion": "v1",
-        "kind": "Node",
-        "metadata": { "name": view.name, "uid": uid_of(&view.id.to_string()), "labels": labels },
-        "spec": { "unschedulable": view.cordoned },
-        "status": {
-            "capacity": capacity,
-            "allocatable": capacity,
-            "conditions": [condition("Ready", view.is_reachable())],
-            "nodeInfo": { "kubeletVersion": format!("starling-{}", view.version) },
-        },
     })
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 use tokio::net::UdpSocket;
@@ -34,6 +34,11 @@ const PROBE_PORT: u16 = 7;
 const PROBE_BYTES: usize = 2048;
 /// So many are read before other work gets its turn.
 const PROBES_AT_ONCE: usize = 1024;
+/// The tunnel is in use if it sent so many bytes within a second, beside its probes.
+const BUSY_BYTES: u64 = 1000;
+const COUNT_EVERY: Duration = Duration::from_secs(1);
+/// What IP, UDP and WireGuard add to a probe, at most.
+const PROBE_OVERHEAD: u64 = 76;
 
 pub(super) struct Network {
     config: Config,
@@ -67,6 +72,8 @@ struct Mesh {
     routes: BTreeMap<Subnet, Route>,
     /// Whether somebody deleted the tunnel's interface.
     is_lost: bool,
+    /// When the interface's counter was read, and what probes alone have made of it since.
+    counted: (Instant, u64),
 }
 
 impl Network {
@@ -95,6 +102,7 @@ impl Network {
             paths: Vec::new(),
             routes: BTreeMap::new(),
             is_lost: false,
+            counted: (Instant::now(), 0),
         };
         let (plan, host) = (Arc::<Plan>::default(), Ipv4Addr::UNSPECIFIED);
         // Without its rules the router would connect all networks, so it does not start then.
@@ -149,10 +157,20 @@ impl Network {
         Ok(self.mesh.repair(&self.config)?)
     }
 
+    pub(super) fn renew_vouching(&mut self) {
+        self.mesh.links.renew_vouching(Instant::now());
+    }
+
+    pub(super) fn vouch(&mut self, blocks: BTreeSet<Subnet>) {
+        self.mesh.links.vouch(Instant::now(), blocks);
+        self.tick();
+    }
+
     pub(super) fn apply(&mut self, update: Update, host: Ipv4Addr) {
         let plan = update.apply_to(&self.plan);
         let has_new_peers = plan.peers != self.plan.peers;
         self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
+        self.mesh.links.set_metered(plan.is_metered);
         self.floating.set(&plan.floating);
         self.starts.note(Instant::now(), &plan);
         (self.plan, self.host, self.updated) = (Arc::new(plan), host, None);
@@ -168,14 +186,15 @@ impl Network {
             (self.damage, self.audited) =
                 (self.audit().err().map(|it| chain(&*it)), Instant::now());
         }
-        let Mesh { tunnel: Ok((tunnel, _)), links, probes, .. } = &mut self.mesh else {
+        self.mesh.count_traffic();
+        let Mesh { tunnel: Ok((tunnel, _)), links, probes, counted, .. } = &mut self.mesh else {
             return self.update();
         };
         tunnel.tick();
         for action in links.tick(Instant::now()) {
             let peer = |block| self.plan.peers.iter().find(|peer| peer.block == block);
             match action {
-                Action::Send(to, probe) => send(probes, to, &probe),
+                Action::Send(to, probe) => counted.1 += send(probes, to, &probe),
                 Action::Dial(to) => _ = peer(to).inspect(|it| tunnel.dial(&it.key, &it.endpoints)),
                 Action::Reset(to) => _ = peer(to).inspect(|it| tunnel.reset(&it.key)),
             }
@@ -195,7 +214,7 @@ impl Network {
             let block = Subnet::around(from, self.config.block.prefix());
             let probe = parse_probe(&buffer[..length]).filter(|_| from == link_address(block));
             if let Some(reply) = probe.and_then(|it| self.mesh.links.receive(now, block, it)) {
-                send(&self.mesh.probes, block, &reply);
+                self.mesh.counted.1 += send(&self.mesh.probes, block, &reply);
             }
         }
     }
@@ -255,12 +274,26 @@ impl Network {
     }
 }
 
-/// A probe that cannot be sent is a lost probe.
-fn send(socket: &UdpSocket, to: Subnet, probe: &Probe) {
-    let _ = socket.try_send_to(&probe.encode(), (link_address(to), PROBE_PORT).into());
+/// A probe that cannot be sent is a lost probe. Returns its size in the tunnel.
+fn send(socket: &UdpSocket, to: Subnet, probe: &Probe) -> u64 {
+    let sent = socket.try_send_to(&probe.encode(), (link_address(to), PROBE_PORT).into());
+    sent.map_or(0, |bytes| bytes as u64 + PROBE_OVERHEAD)
 }
 
 impl Mesh {
+    fn count_traffic(&mut self) {
+        let now = Instant::now();
+        if now - self.counted.0 >= COUNT_EVERY
+            && let Ok((_, index)) = self.tunnel
+            && let Ok(Some(link)) = route::link_at(&mut self.wire, index)
+        {
+            if link.sent_bytes >= self.counted.1 + BUSY_BYTES {
+                self.links.note_traffic(now);
+            }
+            self.counted = (now, link.sent_bytes);
+        }
+    }
+
     /// Each of these requests changes nothing unless something is missing.
     fn repair(&mut self, config: &Config) -> Result<(), WireError> {
         let Ok((_, index)) = &self.tunnel else { return Ok(()) };

@@ -20,7 +20,7 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::TunnelPeer;
 use crate::net::Subnet;
-use crate::net::overlay::links::MTU;
+use crate::net::overlay::mtu::MTU;
 use crate::net::overlay::router::TUNNEL;
 use crate::net::wire::{Wire, WireError};
 

@@ -23,7 +23,7 @@ use tun_rs::{DeviceBuilder, GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_H
 
 use super::TunnelPeer;
 use crate::net::Subnet;
-use crate::net::overlay::links::MTU;
+use crate::net::overlay::mtu::MTU;
 use crate::net::overlay::router::TUNNEL;
 
 /// Above this many handshakes a second, a sender must first prove its address.
