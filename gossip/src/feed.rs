@@ -236,6 +236,8 @@ pub(crate) struct Feed {
     ticked: Instant,
     /// When something happened last that ticks have to follow up.
     stirred: Instant,
+    /// When records or connections changed last.
+    changed: Instant,
     failed: bool,
 }
 
@@ -289,6 +291,7 @@ impl Feed {
             beat: now,
             ticked: now,
             stirred: now,
+            changed: now,
             failed: false,
         }
     }

@@ -433,11 +433,11 @@ impl Loans {
     }
 
     pub(crate) fn bridge(&self) -> Result<Arc<Bridge>, String> {
-        self.bridge_avoiding(Vec::new())
+        self.bridge_avoiding(&[])
     }
 
     /// If the bridge has to be created, its subnet overlaps none of these.
-    pub(crate) fn bridge_avoiding(&self, avoid: Vec<net::Subnet>) -> Result<Arc<Bridge>, String> {
+    pub(crate) fn bridge_avoiding(&self, avoid: &[net::Subnet]) -> Result<Arc<Bridge>, String> {
         let mut bridge = self.bridge.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(bridge) = bridge.as_ref() {
             return Ok(Arc::clone(bridge));
@@ -447,8 +447,12 @@ impl Loans {
             .map_err(|error| chain(&error))?
             .bridge()
             .map_err(|error| error.to_string())?;
-        let opened =
-            Bridge::open(&BridgeConfig { tag, home: self.dir.clone(), subnet: None, avoid });
+        let opened = Bridge::open(&BridgeConfig {
+            tag,
+            home: self.dir.clone(),
+            subnet: None,
+            avoid: avoid.to_vec(),
+        });
         let opened = Arc::new(opened.map_err(|error| chain(&error))?);
         *bridge = Some(Arc::clone(&opened));
         Ok(opened)

@@ -14,7 +14,7 @@ use crate::container::Network;
 use crate::control::Runtime;
 use crate::launch::{Place, TaskId};
 use crate::net::overlay::{Config, Peer, Plan, Session, Status};
-use crate::net::{self, NetworkFacts, Subnet};
+use crate::net::{self, Bridge, NetworkFacts, Subnet};
 use crate::supervisor::{ETC, network_namespace};
 use crate::watch::{Shared, blocking};
 use crate::{record, spare};
@@ -57,10 +57,41 @@ impl Shared {
         self.loans.connect(id, namespace, address, &self.tasks_path.join(id.as_str()).join(ETC))
     }
 
+    /// Replaces the bridge with one in another subnet. Outbound connections of containers break.
+    fn move_bridge(
+        &self,
+        old: &Bridge,
+        config: &Config,
+        avoid: &[Subnet],
+    ) -> Result<Arc<Bridge>, String> {
+        tracing::warn!(subnet = %old.subnet(), "the bridge overlaps another network; moving it");
+        let tasks = old.tasks();
+        let detached = tasks.keys().try_for_each(|task| old.detach(task));
+        self.loans.close();
+        let new = self.loans.bridge_avoiding(avoid)?;
+        for id in tasks.keys().filter_map(|task| task.parse::<TaskId>().ok()) {
+            let Ok(namespace) = network_namespace(&self.tasks, &self.host.boot, &id) else {
+                continue;
+            };
+            let address = self.loans.overlay_number(&id).map(|number| config.task_address(number));
+            let texts = self.tasks_path.join(id.as_str()).join(ETC);
+            if let Err(error) = self.loans.connect(&id, &namespace, address, &texts) {
+                tracing::warn!(%id, error, "cannot connect the container to the new bridge");
+            }
+        }
+        detached.map(|()| new).map_err(|error| crate::order::chain(&error))
+    }
+
     fn apply_overlay(&self, config: &Config, plan: Plan) -> Result<(Status, bool), String> {
         let members = plan.peers.iter().flat_map(Peer::networks);
-        let avoid = members.chain([config.range]).collect();
-        let (mut slot, bridge) = (self.overlay.session(), self.loans.bridge_avoiding(avoid)?);
+        let avoid: Vec<_> = members.chain([config.range]).collect();
+        let (mut slot, mut bridge) = (self.overlay.session(), self.loans.bridge_avoiding(&avoid)?);
+        if slot.as_ref().is_some_and(Session::is_audit_due)
+            && bridge.should_move(&avoid).unwrap_or(false)
+        {
+            *slot = None;
+            bridge = self.move_bridge(&bridge, config, &avoid)?;
+        }
         let (mut ingress, own_ports) =
             (self.loans.ingress(), |task: &str| self.loans.own_ports(task));
         let kept = slot.take().filter(|it| it.config() == config);
@@ -152,6 +183,18 @@ impl Runtime {
     ) -> Result<(Status, bool), String> {
         let shared = Arc::clone(self.shared());
         blocking(move || shared.apply_overlay(&config, plan)).await.map_err(|it| it.to_string())?
+    }
+
+    /// Makes the daemon give up its floating addresses, and leaves the rest of its plan.
+    pub async fn release_floating_addresses(&self) {
+        let shared = Arc::clone(self.shared());
+        let release = move || {
+            let bridge = shared.loans.open_bridge()?;
+            shared.overlay.session().as_mut()?.release_addresses(&bridge).err()
+        };
+        if let Ok(Some(error)) = blocking(release).await {
+            tracing::warn!(%error, "floating addresses stay until they expire");
+        }
     }
 
     /// Tells the daemon which nodes the agent hears, by their blocks. It probes the others at once.

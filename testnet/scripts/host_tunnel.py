@@ -46,7 +46,7 @@ def check_tunnel(guest: Guest, kind: str) -> None:
         serve = "head -c 1000000 /dev/zero >/tmp/large; exec httpd -f -h /tmp"
         for node in kinds:
             guest.run(
-                f"{cli[node]} image load -i /tmp/busybox.tar; {cli[node]} run -d --pull never "
+                f"{cli[node]} image load -i /tmp/busybox.tar; {cli[node]} run -d --ack local --pull never "
                 f"--name on-{node} --replicas 1 --constraint node.hostname=={node} --init "
                 f"{BUSYBOX} sh -c '{serve}'"
             )

@@ -31,7 +31,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Among many, seconds between two comparisons of all that is held with a neighbour.
 const COMPARED_EVERY: u64 = 60;
 
-/// The same where all are connected, once nothing has happened for that long. Until then it is one.
+/// The same where all are connected, once nothing has changed for that long. Until then it is one.
 const IDLE_COMPARED_EVERY: u64 = 15;
 
 /// On metered links the lesser member asks after this silence. NAT routers forget after 30 s.
@@ -137,7 +137,7 @@ impl Feed {
         let watch = &self.watching.watch;
         // Whatever is lost with a connection is told when the next is made; this is for what nobody
         // thought of.
-        let every = match now.duration_since(self.stirred).as_secs() {
+        let every = match now.duration_since(self.changed).as_secs() {
             _ if watch.is_sparse() || watch.is_metered() => COMPARED_EVERY,
             IDLE_COMPARED_EVERY.. => IDLE_COMPARED_EVERY,
             _ => 1,

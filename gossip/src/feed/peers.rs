@@ -47,6 +47,7 @@ fn deepest(error: &dyn std::error::Error) -> String {
 impl Feed {
     pub(super) fn on_swarm(&mut self, event: SwarmEvent<BehaviourEvent>, inlets: &mut Inlets) {
         self.stirred = Instant::now();
+        self.changed = self.stirred;
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.seeking.has_led(connection_id);

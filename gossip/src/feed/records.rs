@@ -50,7 +50,7 @@ impl Feed {
 
     fn on_committed(&mut self, mut committed: Committed) {
         let now = Instant::now();
-        self.stirred = now;
+        (self.stirred, self.changed) = (now, now);
         for (log, update) in &committed.updates {
             if let Update::Opened { card, .. } | Update::Card(card) = update {
                 if !self.notice.read().out.contains(&log.node) {

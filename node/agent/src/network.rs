@@ -273,6 +273,10 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
         Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),
+        None if directory.is_removed => {
+            manager.agent.runtime.release_floating_addresses().await;
+            (None, None)
+        }
         // A node that has just joined, or lost its block, is about to choose one.
         None if !updater.is_active || directory.awaits_block => (None, None),
         None => match apply(manager, directory, &mut updater).await {
@@ -335,8 +339,8 @@ async fn apply(
     status.warnings.extend(report(&status).networks.into_iter().find(is_included).map(|network| {
         format!(
             "the cluster network {range} overlaps this host's route to {network}, so its processes \
-             cannot reach services there, nor containers that network; fix: starling network \
-             configure --subnet RANGE"
+             cannot reach services, and machines in both cannot talk to containers; fix: starling \
+             network configure --subnet RANGE"
         )
     }));
     for (task, is_allowed) in &directory.outside_access {

@@ -92,6 +92,11 @@ impl Subnet {
         self.base & shorter == other.base & shorter
     }
 
+    /// Whether a route to it is a default route, or a part of one such as a VPN's 0.0.0.0/1.
+    pub(super) fn is_default(self) -> bool {
+        self.prefix < 8
+    }
+
     /// The fewest subnets that cover it, except for `holes`.
     pub(super) fn without(self, holes: &[Self]) -> Vec<Self> {
         let mut inside = holes.iter().filter(|hole| hole.overlaps(self)).peekable();

@@ -27,7 +27,7 @@ use crate::container::{Protocol, Publish};
 
 use self::host::{six, without_deserted};
 use self::state::{Held, State};
-use super::addresses::{Mac, Prefix6, Subnet};
+use super::addresses::{Mac, Prefix6, Subnet, choose};
 use super::executor::{Guest, Hands, StepError, unplug};
 use super::facts::{NetworkFacts, NoBridge};
 use super::flows;
@@ -220,6 +220,16 @@ impl Bridge {
         links::restore(&mut state, &self.names, self.range(), &self.interface)
     }
 
+    /// Whether its subnet overlaps a route of the host or one of `avoid`, and another one is free.
+    pub(crate) fn should_move(&self, avoid: &[Subnet]) -> Result<bool, BridgeError> {
+        let hands = &mut self.state().hands;
+        let (own, mut routes) = (hands.bridge_index()?, route::routes(&mut hands.links)?);
+        routes.retain(|route| route.by != Some(own) && !route.to.is_default());
+        let taken: Vec<_> =
+            routes.iter().map(|route| route.to).chain(avoid.iter().copied()).collect();
+        Ok(taken.iter().any(|other| other.overlaps(self.subnet)) && choose(&taken).is_some())
+    }
+
     /// Gives an attached task a new veth, with the same address and ports.
     pub(crate) fn reconnect(
         &self,
@@ -410,6 +420,7 @@ impl Bridge {
             return Ok(0);
         }
         let mut steps = Vec::new();
+        nft::activate(&mut state.hands.rules, &self.names.table)?;
         if !nft::is_whole(&mut state.hands.rules, &self.names.table, Family::V4)? {
             steps.push(plan::table(&self.names, self.subnet));
         }

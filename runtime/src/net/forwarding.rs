@@ -49,6 +49,34 @@ pub(super) fn is_disabled(family: Family) -> bool {
     fs::read_to_string(sysctl(family)).is_ok_and(|text| text.trim() == "0")
 }
 
+fn switch_of(interface: &str) -> String {
+    format!("/proc/sys/net/ipv4/conf/{interface}/forwarding")
+}
+
+/// Whether the host forwards IPv4, but not what arrives on this interface.
+fn is_disabled_on(interface: &str) -> bool {
+    !is_disabled(Family::V4)
+        && fs::read_to_string(switch_of(interface)).is_ok_and(|text| text.trim() == "0")
+}
+
+/// Turns forwarding on again for a bridge of ours. Where that fails, [`blocked_interfaces`] names it.
+pub(super) fn restore_on(bridge: &str) {
+    if is_disabled_on(bridge) {
+        let _ = fs::write(switch_of(bridge), "1");
+    }
+}
+
+/// The bridge and the interfaces of the default routes, where they do not forward.
+pub(super) fn blocked_interfaces(bridge: &str) -> Result<Vec<String>, WireError> {
+    let (mut wire, mut names) = (Wire::open(NETLINK_ROUTE)?, vec![bridge.to_owned()]);
+    let defaults = route::routes(&mut wire)?.into_iter().filter(|route| route.to.is_default());
+    for index in defaults.filter_map(|route| route.by) {
+        names.extend(route::link_at(&mut wire, index)?.map(|link| link.name));
+    }
+    names.retain(|name| is_disabled_on(name));
+    Ok(names)
+}
+
 pub(super) fn is_guarded(wire: &mut Wire, family: Family) -> Result<bool, WireError> {
     Ok(!nft::comments(wire, GUARD_TABLE, family)?.is_empty())
 }

@@ -72,5 +72,11 @@ pub(super) fn obstacles(names: &Names) -> Vec<String> {
             names.bridge
         ));
     }
+    for interface in forwarding::blocked_interfaces(&names.bridge).unwrap_or_default() {
+        warnings.push(format!(
+            "forwarding is off on {interface}, so containers and published ports are cut off there; \
+             fix: sysctl -w net/ipv4/conf/{interface}/forwarding=1"
+        ));
+    }
     warnings
 }

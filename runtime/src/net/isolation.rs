@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{InetHookNumber, RuleAttribute};
+use netlink_packet_netfilter::nftables::InetHookNumber;
 
 use super::addresses::{Mac, Prefix6, Subnet};
 use super::expression::{Field, Must, Rule, padded};
-use super::nft::{self, Table};
+use super::nft::Table;
 use super::plan::Names;
 use super::ruleset::{INTERFACE, IPV4, IPV6, Ruleset, concatenation};
 use super::wire::{Wire, WireError};
@@ -59,17 +59,21 @@ impl Isolation {
         *sources6(&mut wanted) = six.into_iter().collect();
         let table = Table::new(NetfilterProtoFamily::Bridge, &names.table);
         let before = self.written.take();
-        wanted.write(wire, table, before.as_ref()).or_else(|_| wanted.write(wire, table, None))?;
+        if before.is_none_or(|before| wanted.write(wire, table, Some(&before)).is_err()) {
+            wanted.replace(wire, table)?;
+        }
         self.written = Some(wanted);
         Ok(())
     }
 
     /// Whether all rules are in the kernel. If not, the next write restores them.
     pub(super) fn is_whole(&mut self, wire: &mut Wire, names: &Names) -> Result<bool, WireError> {
-        let table = vec![RuleAttribute::Table(names.table.clone())];
-        let count = nft::rules(wire, NetfilterProtoFamily::Bridge, table)?.len();
-        let expected = |it: &Ruleset| it.chains.values().map(|it| it.rules.len()).sum::<usize>();
-        self.written = self.written.take().filter(|it| expected(it) == count);
+        let table = Table::new(NetfilterProtoFamily::Bridge, &names.table);
+        if let Some(written) = &self.written
+            && !written.is_written(wire, table)?
+        {
+            self.written = None;
+        }
         Ok(self.written.is_some())
     }
 }

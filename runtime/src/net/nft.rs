@@ -28,7 +28,7 @@ use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NlaBuffer, NlasIterator, P
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, ExpressionAttribute, GenAttribute, GenMessage, Hook, HookNumber,
     InetHookNumber, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute,
-    TableMessage,
+    TableFlags, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -197,6 +197,28 @@ pub(super) fn is_whole(wire: &mut Wire, table: &str, family: Family) -> Result<b
     });
     let wanted = if family == Family::V4 { OWN_RULES } else { OWN_RULES6 };
     Ok(own.count() == wanted)
+}
+
+/// Turns the tables of this name on again, if somebody made them dormant.
+pub(super) fn activate(wire: &mut Wire, table: &str) -> Result<(), WireError> {
+    use NetfilterProtoFamily::{Bridge, IPv4, IPv6};
+    let name = || TableAttribute::Name(table.to_owned());
+    let is_dormant = |heard: Heard| {
+        attributes(&heard).any(|one| {
+            matches!(TableAttribute::parse(&one), Ok(TableAttribute::Flags(flags)) if flags.contains(TableFlags::Dormant))
+        })
+    };
+    for family in [IPv4, IPv6, Bridge] {
+        let ask = NfTablesMessage::GetTable(TableMessage { attributes: vec![name()] });
+        if wire.get(message(family, ask)).is_ok_and(is_dormant) {
+            let attributes = vec![name(), TableAttribute::Flags(TableFlags::empty())];
+            commit(
+                wire,
+                vec![(0, message(family, NfTablesMessage::NewTable(TableMessage { attributes })))],
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// The rules that these name; none where there is no such table.

@@ -299,7 +299,7 @@ pub(super) fn table(names: &Names, subnet: Subnet) -> Step {
 fn vacant(wanted: Option<Subnet>, host: &Host) -> Result<Subnet, PlanError> {
     // The default route goes everywhere, and hides nothing.
     let taken: Vec<Subnet> =
-        host.routes.iter().map(|route| route.to).filter(|to| to.prefix() > 0).collect();
+        host.routes.iter().map(|route| route.to).filter(|to| !to.is_default()).collect();
     let Some(subnet) = wanted else {
         return choose(&taken).ok_or(PlanError::NoSubnet);
     };

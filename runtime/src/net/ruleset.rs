@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_core::{NLM_F_CREATE, NlasIterator};
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, InetHookNumber, ListAttribute, NfTablesMessage,
-    SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetMessage,
+    RuleAttribute, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage,
+    SetMessage,
 };
 
 use super::nft::{self, Batch, Expressions, Table};
@@ -15,6 +16,9 @@ use super::wire::{Wire, WireError};
 
 /// A netlink attribute holds at most 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 1000;
+
+/// `NFTA_SET_ELEM_LIST_ELEMENTS`.
+const ELEMENT_LIST: u16 = 3;
 
 /// The numbers by which `nft` lists the elements of a set. The kernel ignores them.
 pub(super) const IPV4: u32 = 7;
@@ -79,6 +83,31 @@ impl Ruleset {
         }
         batch.insert(0, (NLM_F_CREATE, table.creation()));
         nft::commit(wire, batch)
+    }
+
+    /// Whether the kernel has as many rules and set elements as this value.
+    pub(super) fn is_written(&self, wire: &mut Wire, table: Table<'_>) -> Result<bool, WireError> {
+        let rules =
+            nft::rules(wire, table.family, vec![RuleAttribute::Table(table.name.to_owned())])?;
+        if rules.len() != self.chains.values().map(|chain| chain.rules.len()).sum::<usize>() {
+            return Ok(false);
+        }
+        for (name, set) in &self.sets {
+            let attributes = vec![
+                SetElementList::Table(table.name.to_owned()),
+                SetElementList::Set(name.clone()),
+            ];
+            let ask = NfTablesMessage::GetSetElement(SetElementMessage { attributes });
+            let listed = wire.dump(&nft::message(table.family, ask))?;
+            let lists =
+                listed.iter().flat_map(nft::attributes).filter(|list| list.kind() == ELEMENT_LIST);
+            if lists.map(|list| NlasIterator::new(list.value()).count()).sum::<usize>()
+                != set.keys.len()
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Replaces the table, whatever it holds.

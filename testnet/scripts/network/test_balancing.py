@@ -188,6 +188,7 @@ def test_requests_and_names_after_a_death(cluster: Cluster) -> None:
     with cluster.cordoned(n1, n3):
         start_service(cluster, "mq", "--replicas", "1", "--hostname", "broker", *CHECKED)
         ready_tasks(cluster, "mq")
+    pinned = tasks_of(cluster, "web")[n2.name].name
     ask = ["curl", "-sm", "15", "-H", f"Host: {WEB_HOST}", "-o", "/dev/null", "-w", "%{http_code} "]
     url = f"http://{n1.address}/[1-6]"
     run(*ask, url)
@@ -196,5 +197,6 @@ def test_requests_and_names_after_a_death(cluster: Cluster) -> None:
     n2.power_off()
     client = client_on(cluster, n1)
     eventually("a replacement", lambda: pool_of(cluster, "mq") in ([n1.name], [n3.name]), True)
+    expect("a replica that cannot move", client.dig(pinned), [])
     for name in ("broker", "mq-1", "mq.1"):
         expect(name, client.dig(name), client.dig("tasks.mq"))

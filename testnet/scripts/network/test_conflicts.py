@@ -44,6 +44,9 @@ def test_one_table_of_ports(cluster):
     expect_error(n1, "port_taken", "network", "configure", "--http-port", "8443")
     start_service(cluster, "second", *on(n1), "-p", "8443:80")
     only_task(cluster, "second")
+    n1.cli("stop", "proxy", "second")
+    start_service(cluster, "third", *on(n1), *ingress(8443))
+    expect_error(n1, "port_taken", "start", "second")
 
 
 def test_plain_port_outlasts_a_conflict(cluster):
@@ -84,6 +87,25 @@ def test_networks_inside_the_range(cluster):
                 wait_until("the host", lambda host=host, get=get: run(*host.prefix, *get).stdout)
                 client = client_on(cluster, host)
                 wait_until("a container", lambda client=client, get=get: client.run(*get).stdout)
+
+
+def test_network_inside_the_bridge(cluster):
+    """A VPN adds a route to a subnet that the bridge has."""
+    host = cluster.first
+    start_service(cluster, "plain", *on(host), *CHECKED, "-p", "8086:80")
+    task = only_task(cluster, "plain")
+    subnet = ip_network(f"{task.bridge_address()}/16", strict=False)
+    server = subnet[777]
+    run("ip", "address", "add", f"{server}/32", "dev", "lan")
+    run(*host.prefix, "ip", "route", "add", str(subnet), "via", "192.0.2.254", "metric", "100")
+    with background("busybox", "httpd", "-f", "-p", "8000", "-h", "/etc"):
+        get = ["curl", "-fsSm2", f"{server}:8000/passwd"]
+        wait_until("the site", lambda: task.run(*get).stdout, TIMEOUT)
+    for port in (8086, WEB_PORT):
+        wait_until("a port", lambda port=port: run(*CURL, f"{host.address}:{port}").stdout, TIMEOUT)
+    run(*host.prefix, *CURL, service_view(cluster, "web")["address"])
+    assert only_task(cluster, "plain").address == task.address
+    run("ip", "address", "delete", f"{server}/32", "dev", "lan")
 
 
 def test_unused_addresses_stay_with_the_site(cluster):

@@ -20,8 +20,8 @@ STEADY_SECONDS = 5
 @pytest.fixture
 def holder(cluster):
     cluster.first.cli("network", "address", "add", ADDRESS)
-    [first] = holders(cluster.hosts)
-    yield first
+    assert holders(cluster.hosts)
+    yield only_holder(cluster.hosts)
     cluster.recover()
     cluster.first.cli("network", "address", "rm", ADDRESS)
     eventually("holders after the removal", lambda: holders(cluster.hosts), [])
@@ -68,6 +68,7 @@ def test_serves_and_survives_its_holder(cluster, holder):
     cluster.hosts[2].power_off()
     holder.power_off()
     wait_until_served_by(other)
+    expect_error(other, "address_in_use", "network", "address", "add", holder.address)
     with staying_on(cluster, other):
         cluster.recover()
 
@@ -122,3 +123,13 @@ def test_addresses_of_others(cluster, holder):
         run("ip", "address", "delete", f"{ADDRESS}/32", "dev", "lan")
     wait_until_served_by(only_holder(cluster.hosts))
     eventually("a warning", is_reported, False)
+
+
+@pytest.mark.destroys_cluster
+def test_removed_holder(cluster):
+    cluster.first.cli("network", "address", "add", ADDRESS)
+    holder = only_holder(cluster.hosts)
+    other = standby_of(cluster, holder)
+    other.cli("node", "rm", "--force", "--keep-grants", holder.name)
+    wait_until_served_by(other)
+    assert only_holder(cluster.hosts) is other

@@ -27,6 +27,10 @@ DAMAGE = {
     "bridge down and up": "ip link set $bridge down; ip link set $bridge up",
     "bridge deleted": "ip link delete $bridge",
     "bridge addresses": "ip address flush dev $bridge",
+    "bridge MAC": "ip link set $bridge address 02:00:00:00:77:77",
+    "bridge forwarding": "sysctl -w net.ipv4.conf.$bridge.forwarding=0",
+    "bridge set": "nft flush set bridge starling-${bridge#star-} sources",
+    "dormant table": "nft add table ip starling-${bridge#star-} '{ flags dormant; }'",
     "bridge routes": "ip route flush dev $bridge",
     "ports down": "for port in $ports; do ip link set $port down; done",
     "ports detached": "for port in $ports; do ip link set $port nomaster; done",
@@ -97,6 +101,14 @@ def test_random_damage(cluster, pytestconfig):
 @pytest.mark.slow
 def test_every_damage(cluster):
     damage_and_recover(cluster, DAMAGE)
+
+
+def test_forwarding_is_named(cluster):
+    """An administrator's setting is not overridden."""
+    host, switch = cluster.first, "net.ipv4.conf.eth0.forwarding"
+    run(*host.prefix, "sysctl", "-w", f"{switch}=0")
+    wait_until("a warning", lambda: "eth0/forwarding" in host.cli("status", "--json").stdout)
+    run(*host.prefix, "sysctl", "-w", f"{switch}=1")
 
 
 def test_udp_sender_starts_first(cluster):

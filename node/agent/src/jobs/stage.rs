@@ -191,6 +191,7 @@ impl JobManager {
             self.agent.store.look(move |core, _| core.state().origin(&job)).await?,
         );
         wait_until_stopped(self, job).await?;
+        crate::network::check_conflicts(&self.network, &spec).await?;
         take(&mut spec, None);
         spec.tasks_mut().for_each(|task| task.attached = false);
         (spec.resumes, spec.update.canaries) = (Some(origin), None);

@@ -29,7 +29,8 @@ use crate::store::{Addresses, Reader};
 pub(super) struct Directory {
     pub(super) settings: OverlaySettings,
     pub(super) own_block: Option<u32>,
-    /// Whether this node has none, although one is free.
+    pub(super) is_removed: bool,
+    /// Whether this node has no block, although one is free.
     pub(super) awaits_block: bool,
     /// What this node's card says now.
     pub(super) own_report: Option<OverlayReport>,
@@ -159,9 +160,8 @@ impl Directory {
         Self {
             exclusions: Exclusions::of(reader, &services),
             own_block: blocks.get(&me).copied(),
-            awaits_block: !blocks.contains_key(&me)
-                && !state.is_out(&me)
-                && own.is_none_or(|card| card.block.is_some()),
+            is_removed: state.is_out(&me),
+            awaits_block: !blocks.contains_key(&me) && own.is_none_or(|card| card.block.is_some()),
             own_report: own.map(OverlayCard::report),
             excluded,
             plain_ports: ports::local_plain_ports(core),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::Json;
 use futures::future::join_all;
+use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::overlay::{FloatingAddress, FloatingState};
 use runtime::net::Mac;
@@ -25,9 +26,10 @@ use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::peer::{self, http::decode_reply};
-use crate::store::Interest;
+use crate::store::{Interest, host};
 
 pub(super) const PROBE_PATH: &str = "/v1/local/network/probe";
+const CHOOSE: &str = "choose an unused address in the subnet of the nodes, outside its DHCP range";
 const ADDRESSES_MAX: usize = 16;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// `add` returns once a node holds the address, or after this long.
@@ -52,7 +54,7 @@ impl Addresses {
     pub(super) fn of(core: &Core) -> Self {
         let (state, me) = (core.state(), core.me());
         let members = |address: Ipv4Addr| {
-            let member = |(node, card): (&NodeId, &gossip_core::fact::NodeCard)| {
+            let member = |(node, card): (&NodeId, &NodeCard)| {
                 let own =
                     card.overlay.as_ref()?.floating.iter().find(|own| own.address == address)?;
                 let (is_lost, is_draining) = (core.is_lost(node), card.emptied.is_some());
@@ -61,7 +63,7 @@ impl Addresses {
             (address, state.nodes().filter_map(member).collect())
         };
         Self {
-            all: state.floating_addresses().filter(|_| !state.is_out(&me)).map(members).collect(),
+            all: state.floating_addresses().map(members).collect(),
             is_draining: state.node(&me).is_some_and(|card| card.emptied.is_some()),
         }
     }
@@ -155,6 +157,16 @@ impl NetworkManager {
                     complaint.hint("`starling network address ls` shows its holder"),
                 ));
             }
+            if matches!(address.octets()[0], 0 | 127 | 224..) {
+                return Err(unusable(address, "it is not a unicast address of a LAN", CHOOSE));
+            }
+            // A member that is off answers no probe.
+            let has_it = |card: &&NodeCard| {
+                card.addresses.iter().any(|own| host(own) == Some(address.into()))
+            };
+            if let Some(card) = core.state().nodes().map(|(_, card)| card).find(has_it) {
+                return Err(in_use(address, &format!("node {}", card.name)));
+            }
             if all.len() >= ADDRESSES_MAX {
                 let why = format!("a cluster has at most {ADDRESSES_MAX}");
                 return Err(unusable(
@@ -166,7 +178,7 @@ impl NetworkManager {
             Ok(Some(FloatingAddress { address }))
         };
         self.agent.store.look(move |core, _| check(core)).await??;
-        judge(address, &self.probe_all(address).await?)?;
+        check_answers(address, &self.probe_all(address).await?)?;
         let mut watch = self.agent.store.watch(Interest::Everything);
         let accepted =
             values::update(&self.agent, principal, FloatingAddress::object(address), ack, check)
@@ -245,15 +257,16 @@ fn unusable(address: Ipv4Addr, why: &str, hint: &str) -> ServiceError {
     ServiceError::invalid(complaint.because(why).hint(hint))
 }
 
-fn judge(address: Ipv4Addr, answers: &[AddressProbe]) -> Result<(), ServiceError> {
-    const CHOOSE: &str =
-        "choose an unused address in the subnet of the nodes, outside its DHCP range";
+fn in_use(address: Ipv4Addr, by: &str) -> ServiceError {
+    let complaint = Complaint::new("address_in_use", format!("{address} is in use"));
+    ServiceError::conflict(complaint.because(format!("{by} has it")).hint(CHOOSE))
+}
+
+fn check_answers(address: Ipv4Addr, answers: &[AddressProbe]) -> Result<(), ServiceError> {
     for answer in answers {
         match answer {
             AddressProbe::UsedBy(mac) => {
-                let complaint = Complaint::new("address_in_use", format!("{address} is in use"));
-                let complaint = complaint.because(format!("the machine {} has it", Mac(*mac)));
-                return Err(ServiceError::conflict(complaint.hint(CHOOSE)));
+                return Err(in_use(address, &format!("the machine {}", Mac(*mac))));
             }
             AddressProbe::Reserved => {
                 return Err(unusable(address, "it is the network or broadcast address", CHOOSE));

@@ -18,7 +18,7 @@ options! {
         /// How long a new copy must run before the next one is replaced, unless its checks go well
         /// sooner [default: 5s]
         update_monitor: Option<Duration> = times::parse,
-        /// With start-first a copy goes on until its successor is ready, on another node
+        /// With start-first a replica keeps running until its replacement is ready
         /// [default: stop-first]
         update_order: Option<String> = one_of(&["stop-first", "start-first"]),
         /// In place of order and parallelism: how many successors may start first at a time [default: 0]

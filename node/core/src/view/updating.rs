@@ -88,7 +88,7 @@ impl View<'_> {
         let copy = format!("replica {index} on {}", self.cluster.node_name(node));
         if !does_the_same(self.cluster.state(), &slot.group, &claim.generation, newest) {
             if replacement::serves_on(self.cluster, claim) {
-                let waits = "which keeps running until a node has capacity and ports for its replacement (start-first)";
+                let waits = "which keeps running until another node can run its replacement, or its own node two of them (start-first)";
                 return (format!("{copy}, {waits}"), false);
             }
             let blocker = placer::update_blocker(self.cluster, &slot.job);

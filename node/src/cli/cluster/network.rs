@@ -89,7 +89,7 @@ pub(crate) struct ConfigureArgs {
     /// Trust the certificates in this PEM file for the ACME directory
     #[arg(long, value_name = "FILE")]
     acme_ca: Option<PathBuf>,
-    /// Reduce idle traffic; a dead node is then noticed within 30 s instead of 5 [default: false]
+    /// Reduce idle traffic; a dead node's tasks are then replaced within 35 s instead of 5 [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     metered: Option<bool>,
     #[command(flatten)]

@@ -18,7 +18,7 @@ pub(crate) struct RollArgs {
     /// [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     update_monitor: Option<Duration>,
-    /// Update order; start-first keeps a replica until its replacement is ready on another node
+    /// Update order; start-first keeps a replica until its replacement is ready
     /// [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = ["stop-first", "start-first"])]
     update_order: Option<String>,

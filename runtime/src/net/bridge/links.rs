@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::BridgeError;
 use super::state::State;
-use crate::net::addresses::{Prefix6, Subnet};
+use crate::net::addresses::{Mac, Prefix6, Subnet};
+use crate::net::forwarding;
 use crate::net::plan::{Names, Step};
 use crate::net::route::{self, Host, Trait};
 
@@ -20,6 +21,7 @@ pub(super) fn restore(
     let present = host.link(name);
     let is_whole = present.is_some_and(|link| {
         link.is_up
+            && link.mac == Some(Mac::of(subnet.gateway()))
             && host.addresses.contains(&(link.index, subnet.gateway(), subnet.prefix()))
             && host.routes.iter().any(|route| route.by == Some(link.index) && route.to == subnet)
     });
@@ -33,6 +35,7 @@ pub(super) fn restore(
         steps.iter().try_for_each(|step| hands.perform(step, None))?;
     }
     let bridge = hands.bridge_index()?;
+    forwarding::restore_on(name);
     if let Some(prefix) = prefix
         && !(is_whole && host.addresses6.contains(&(bridge, prefix.gateway())))
         && let Err(error) = hands.perform(&Step::Address6 { link: name.clone(), prefix }, None)

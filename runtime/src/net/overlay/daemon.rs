@@ -141,7 +141,7 @@ async fn answer(
 ) -> io::Result<()> {
     network.renew_vouching();
     match request {
-        Request::Apply(update, host) => network.apply(update, host),
+        Request::Apply(update, host) => network.apply(*update, host),
         Request::Vouch(blocks) => network.vouch(blocks),
         Request::Status => {}
     }

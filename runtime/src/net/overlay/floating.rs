@@ -7,6 +7,7 @@ mod election;
 mod lan;
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -86,6 +87,11 @@ fn run(mut wire: Wire, received: &Receiver<Vec<Floating>>, reports: &watch::Send
         match next {
             Ok(wishes) => {
                 let mut before = std::mem::take(&mut all);
+                if before.is_empty() {
+                    // All nodes learn of an address together, and must not take it together.
+                    let random = RandomState::new().hash_one(due) % 1000;
+                    due = Instant::now() + TICK * random as u32 / 1000;
+                }
                 for wish in wishes {
                     let address = wish.address;
                     let candidate = match before.remove(&address) {

@@ -63,7 +63,7 @@ impl HostPorts {
         {
             status.closed.insert((protocol, port));
             status.warnings.push(format!(
-                "ingress is closed on this node: a task publishes port {port}/{protocol} itself; \
+                "ingress port {port}/{protocol} is closed on this node: a task publishes it itself; \
                  fix: give one of the jobs another port"
             ));
         }

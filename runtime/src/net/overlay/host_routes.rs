@@ -18,9 +18,6 @@ use crate::net::{Bridge, Subnet};
 const OWN_METRIC: u32 = 1 << 20;
 const PEER_METRIC: u32 = 1 << 30;
 
-/// A shorter prefix is part of a default route, such as a VPN's 0.0.0.0/1.
-const PREFIX_MIN: u8 = 8;
-
 #[derive(Debug, Default)]
 pub(super) struct HostRoutes {
     bridge: u32,
@@ -38,9 +35,8 @@ impl HostRoutes {
         let bridges: BTreeSet<_> = bridges.map(|link| Some(link.index)).collect();
         let own = host.routes.iter().filter(|route| route.by == Some(index));
         let others = host.routes.iter().filter(|route| !bridges.contains(&route.by));
-        let overlaps = |to: &Subnet| {
-            to.prefix() >= PREFIX_MIN && range.is_some_and(|range| to.overlaps(range))
-        };
+        let overlaps =
+            |to: &Subnet| !to.is_default() && range.is_some_and(|range| to.overlaps(range));
         Ok(Self {
             bridge: index,
             installed: own.filter_map(|route| Some((route.to, route.via?))).collect(),

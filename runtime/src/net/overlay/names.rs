@@ -123,11 +123,14 @@ impl Names {
         Self { unreachable, ..self }
     }
 
-    /// Those on reachable nodes. If there is none, all are listed: clients would cache a denial.
-    fn live<'a>(&self, replicas: impl Iterator<Item = &'a Replica>) -> Vec<&'a Replica> {
-        let (dead, live): (Vec<_>, Vec<_>) =
-            replicas.partition(|replica| self.unreachable.contains(replica.address));
-        if live.is_empty() { dead } else { live }
+    fn is_live(&self, replica: Ipv4Addr) -> bool {
+        !self.unreachable.contains(replica)
+    }
+
+    /// The replicas of a service that are ready and reachable.
+    fn pool(&self, service: &Service) -> Vec<Ipv4Addr> {
+        let pool = self.pools.get(&service.address).into_iter().flatten().copied();
+        pool.filter(|replica| self.is_live(*replica)).collect()
     }
 
     pub fn reply(&self, from: Ipv4Addr, bytes: &[u8], protocol: Protocol) -> Reply {
@@ -255,7 +258,7 @@ impl Names {
             // A program may bind to its own name, or check its health through it.
             let address = |service: &Service| {
                 if service.selection.as_ref().is_some_and(|it| it.is_headless) {
-                    return self.pools.get(&service.address).cloned().unwrap_or_default();
+                    return self.pool(service);
                 }
                 let direct = |replica: &Replica| {
                     let is_own =
@@ -269,15 +272,17 @@ impl Names {
         }
         let hosts = self.hostnames.get(name).into_iter().flatten().map(|it| self.replica(*it));
         let hosts = hosts.filter(|(service, _)| client.finds(service, namespace));
-        let hosts = self.live(hosts.map(|(_, replica)| replica)).into_iter();
-        let hosts: BTreeSet<_> =
-            hosts.map(|it| client.fixed_address(it).unwrap_or(it.address)).collect();
-        if !hosts.is_empty() {
-            return Some(hosts.into_iter().map(a).collect());
+        let mut hosts = hosts.map(|(_, replica)| replica).peekable();
+        if hosts.peek().is_some() {
+            let live = hosts.filter(|replica| self.is_live(replica.address));
+            let live: BTreeSet<_> =
+                live.map(|it| client.fixed_address(it).unwrap_or(it.address)).collect();
+            return Some(live.into_iter().map(a).collect());
         }
         if let Some(services) = name.strip_prefix("tasks.").and_then(named) {
-            let pools = services.iter().filter_map(|it| self.pools.get(&it.address));
-            return Some(pools.flatten().copied().map(a).collect());
+            return Some(
+                services.into_iter().flat_map(|service| self.pool(service)).map(a).collect(),
+            );
         }
         if let [port, protocol @ ("_tcp" | "_udp"), rest] =
             name.splitn(3, '.').collect::<Vec<_>>()[..]
@@ -295,13 +300,13 @@ impl Names {
         let (index, services) = (index.parse::<u32>().ok()?, named(name)?);
         let replicas =
             services.into_iter().flat_map(|it| &it.replicas).filter(|it| it.index == index);
-        Some(self.live(replicas).into_iter().map(|it| a(it.address)).collect())
+        Some(replicas.filter(|it| self.is_live(it.address)).map(|it| a(it.address)).collect())
     }
 
     fn srv(&self, services: &[&Service], ports: impl Fn(&Service) -> Vec<u16>) -> Vec<RData> {
         let mut all = Vec::new();
         for service in services {
-            let pool = self.pools.get(&service.address).map_or(&[][..], Vec::as_slice);
+            let pool = self.pool(service);
             let replicas = service.replicas.iter().filter(|it| pool.contains(&it.address));
             for target in replicas.filter_map(|it| full_name(service, it)) {
                 let record = |port| RData::SRV(SRV::new(0, 1, port, target.clone()));

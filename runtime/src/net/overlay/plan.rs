@@ -37,6 +37,10 @@ impl Config {
         self.block.nth(1)
     }
 
+    pub(crate) fn task_address(&self, number: u16) -> Ipv4Addr {
+        self.block.nth(number.into())
+    }
+
     /// Identifies this configuration and this program's version.
     pub(super) fn digest(&self) -> [u8; 32] {
         let all = (PROTOCOL, env!("CARGO_PKG_VERSION"), self);
@@ -258,7 +262,7 @@ impl Update {
 pub(super) enum Request {
     Status,
     /// With the host's address on the bridge.
-    Apply(Update, Ipv4Addr),
+    Apply(Box<Update>, Ipv4Addr),
     /// The blocks of the members that the agent hears. It holds while requests keep coming.
     Vouch(BTreeSet<Subnet>),
 }

@@ -21,7 +21,7 @@ use super::daemon::SOCKET;
 use super::floating;
 use super::host_ports::HostPorts;
 use super::host_routes::HostRoutes;
-use super::plan::{Config, FixedRange, Peer, Plan, Request, Status, Update};
+use super::plan::{Config, FixedRange, Plan, Request, Status, Update};
 use super::router::{self, AUDIT_EVERY, UPLINK};
 use crate::container::Publish;
 use crate::net::route::{self, Host};
@@ -192,7 +192,10 @@ impl Session {
     ) -> io::Result<Status> {
         let is_new = self.sent.as_ref() != Some(&plan);
         let request = if is_new {
-            Request::Apply(Update::between(self.sent.as_ref(), &plan), bridge.subnet().gateway())
+            Request::Apply(
+                Update::between(self.sent.as_ref(), &plan).into(),
+                bridge.subnet().gateway(),
+            )
         } else {
             Request::Status
         };
@@ -217,18 +220,6 @@ impl Session {
         status.warnings.extend(ranges.filter(|range| range.address.is_some() && range.subnet.overlaps(bridge.subnet())).take(1).map(|range| {
     format!("fixed addresses in {} overlap this host's bridge and have no effect; choose another subnet", range.subnet)
 }));
-        let hidden = plan
-            .peers
-            .iter()
-            .flat_map(Peer::networks)
-            .find(|member| member.overlaps(bridge.subnet()));
-        status.warnings.extend(hidden.map(|member| {
-            format!(
-                "this host's bridge {} hides a member's network {member}; fix: starling down \
-                 --stop-tasks, add a route to that network, then starling up",
-                bridge.subnet()
-            )
-        }));
         if self.sent.as_ref().map_or(&[][..], |sent| &sent.excluded) != plan.excluded {
             self.outdated.extend(self.plugged.values());
         }
@@ -275,7 +266,7 @@ impl Session {
     ) -> Result<(), Box<dyn Error>> {
         self.uplink = self.uplink.filter(|known| bridge.address_of(UPLINK_TASK) == Some(*known));
         let address = match self.uplink {
-            Some(address) if self.audited.elapsed() < AUDIT_EVERY => address,
+            Some(address) if !self.is_audit_due() => address,
             _ => self.audit(bridge)?,
         };
         if let Some(plan) = &self.sent {
@@ -292,6 +283,19 @@ impl Session {
         bridge.republish(&tasks.into_iter().map(ports).collect())?;
         self.uplink = Some(address);
         Ok(())
+    }
+
+    pub(crate) fn is_audit_due(&self) -> bool {
+        self.audited.elapsed() >= AUDIT_EVERY
+    }
+
+    pub(crate) fn release_addresses(&mut self, bridge: &Bridge) -> io::Result<()> {
+        let Some(plan) = self.sent.as_mut().filter(|plan| !plan.floating.is_empty()) else {
+            return Ok(());
+        };
+        plan.floating.clear();
+        let update = Update::between(Some(plan), plan);
+        self.daemon.ask(&Request::Apply(update.into(), bridge.subnet().gateway())).map(drop)
     }
 
     /// Tells the daemon which members the agent hears, if that has changed.

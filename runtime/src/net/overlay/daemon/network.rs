@@ -253,6 +253,7 @@ impl Network {
         let damage =
             self.damage.iter().map(|why| format!("the cluster network cannot be repaired: {why}"));
         let (floating, failures) = self.floating.report();
+        let down = Unreachable::of(&self.mesh.paths);
         Status {
             floating,
             host_networks: BTreeSet::new(),
@@ -261,7 +262,14 @@ impl Network {
             port: self.mesh.port,
             links: self.mesh.paths.clone(),
             closed: BTreeSet::new(),
-            pool: self.balancer.pools().values().flatten().copied().collect(),
+            pool: self
+                .balancer
+                .pools()
+                .values()
+                .flatten()
+                .copied()
+                .filter(|replica| !down.contains(*replica))
+                .collect(),
             warnings: self
                 .warnings
                 .iter()

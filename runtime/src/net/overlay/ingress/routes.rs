@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hyper::http::uri::Authority;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
@@ -91,17 +91,23 @@ impl Routes {
             };
             let working = before.certificates.get(&route.host);
             let known = working.filter(|it| it.0.0 == *pem);
-            match known.map_or_else(|| parse(pem), |it| Ok(Arc::clone(&it.1))) {
-                Ok(key) => _ = all.certificates.insert(route.host.clone(), (Pem(pem.clone()), key)),
-                Err(why) => {
-                    warnings.push(format!(
-                        "the new certificate of {} cannot be used: {why}; fix: store the chain and \
-                         its private key as PEM in the route's secret",
-                        route.host
-                    ));
-                    all.certificates.extend(working.map(|kept| (route.host.clone(), kept.clone())));
-                }
-            }
+            let parsed = known.map_or_else(|| parse(pem), |it| Ok(Arc::clone(&it.1)));
+            let fault = parsed
+                .as_ref()
+                .map_or_else(|why| Some(why.clone()), |key| defect(key, &route.host));
+            let kept = working.filter(|(_, key)| {
+                parsed.is_err() || (fault.is_some() && defect(key, &route.host).is_none())
+            });
+            let served = kept.cloned().or_else(|| Some((Pem(pem.clone()), parsed.ok()?)));
+            all.certificates.extend(served.map(|served| (route.host.clone(), served)));
+            warnings.extend(fault.map(|why| {
+                let meanwhile = if kept.is_some() { ", so the previous one is served" } else { "" };
+                format!(
+                    "the certificate of {} is not valid: {why}{meanwhile}; fix: store a valid chain \
+                     and its private key as PEM in the route's secret",
+                    route.host
+                )
+            }));
         }
         (all, warnings)
     }
@@ -135,6 +141,21 @@ fn parse(pem: &str) -> Result<Arc<CertifiedKey>, String> {
     CertifiedKey::from_der(chain, key, &provider).map(Arc::new).map_err(|error| error.to_string())
 }
 
+/// Why clients would reject a certificate for this host.
+fn defect(key: &CertifiedKey, host: &str) -> Option<String> {
+    let leaf = key.cert.first()?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
+    if parsed.validity().not_after < x509_parser::time::ASN1Time::now() {
+        return Some("it has expired".to_owned());
+    }
+    // Some clients accept a certificate that has only a common name.
+    parsed.subject_alternative_name().ok()??;
+    let name = ServerName::try_from(host.replacen("*.", "any.", 1)).ok()?;
+    let fits =
+        rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf).ok()?, &name).is_ok();
+    (!fits).then(|| "it is for other names".to_owned())
+}
+
 /// Chooses a certificate by the server name that the client sends.
 #[derive(Debug)]
 pub(super) struct Certificates(pub(super) watch::Receiver<Arc<Routes>>);
@@ -152,30 +173,37 @@ mod tests {
     use crate::net::overlay::HttpRoute;
 
     #[test]
-    fn a_certificate_without_its_key_leaves_the_working_one_in_place() {
-        let issued = rcgen::generate_simple_self_signed(["a.b".to_owned()]).expect("generated");
-        let update = |pem: String, before: &Routes| {
+    fn a_bad_certificate_leaves_the_working_one_in_place() {
+        let key = rcgen::KeyPair::generate().expect("generated");
+        let issue = |name: &str, until| {
+            let mut params = rcgen::CertificateParams::new([name.to_owned()]).expect("valid");
+            params.not_after = rcgen::date_time_ymd(until, 1, 1);
+            params.self_signed(&key).expect("signed").pem()
+        };
+        let update = |pem: &str, before: &Routes| {
             let route = HttpRoute {
                 host: "a.b".to_owned(),
                 path: "/".to_owned(),
                 service: Ipv4Addr::LOCALHOST,
                 port: 80,
                 requires_tls: true,
-                certificate: Some(pem),
+                certificate: Some(pem.to_owned()),
             };
-            Routes::new(
-                &Ingress { routes: vec![route], ..Ingress::default() },
-                &Pools::new(),
-                before,
-            )
+            let ingress = Ingress { routes: vec![route], ..Ingress::default() };
+            let (routes, warnings) = Routes::new(&ingress, &Pools::new(), before);
+            (routes.certificates["a.b"].0.0.clone(), warnings.len(), routes)
         };
-        let whole = issued.cert.pem() + &issued.key_pair.serialize_pem();
-        let (mut routes, _) = update(whole, &Routes::default());
-        for _ in 0..2 {
-            let (next, warnings) = update(issued.cert.pem(), &routes);
-            assert_eq!((next.certificate("a.b").is_some(), warnings.len()), (true, 1));
+        let whole = |name, until| issue(name, until) + &key.serialize_pem();
+        let working = whole("a.b", 4000);
+        let (.., mut routes) = update(&working, &Routes::default());
+        for bad in [issue("a.b", 4000), whole("a.b", 2001), whole("c.d", 4000)] {
+            let (served, warnings, next) = update(&bad, &routes);
+            assert_eq!((&served, warnings), (&working, 1));
             routes = next;
         }
+        let renewed = whole("a.b", 4001);
+        let (served, warnings, _) = update(&renewed, &routes);
+        assert_eq!((served, warnings), (renewed, 0));
     }
 
     #[test]
