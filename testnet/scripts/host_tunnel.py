@@ -46,9 +46,9 @@ def check_tunnel(guest: Guest, kind: str) -> None:
         serve = "head -c 1000000 /dev/zero >/tmp/large; exec httpd -f -h /tmp"
         for node in kinds:
             guest.run(
-                f"{cli[node]} image load -i /tmp/busybox.tar; {cli[node]} run -d --ack local --pull never "
-                f"--name on-{node} --replicas 1 --constraint node.hostname=={node} --init "
-                f"{BUSYBOX} sh -c '{serve}'"
+                f"{cli[node]} image load -i /tmp/busybox.tar; {cli[node]} run -d --pull never "
+                f"--ack local --name on-{node} --replicas 1 --constraint node.hostname=={node} "
+                f"--init {BUSYBOX} sh -c '{serve}'"
             )
         for node, peer in (("a", "b"), ("b", "a")):
             download = f"{cli[node]} exec on-{node}.1 timeout 60 wget -qO /tmp/copy on-{peer}/large"

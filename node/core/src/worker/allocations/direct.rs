@@ -1,10 +1,10 @@
 //! Claims without an auction, for the tasks that a framework launches on this node's offers.
 
-use gossip_core::fact::{Entry, Record};
+use gossip_core::fact::{Claim, Entry, Record};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
 use gossip_core::slot::{Epoch, Generation, SlotId};
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{GroupSpec, JobSpec};
 
 use super::lifecycle::{fresh_claim, use_volumes};
 use super::{Allocations, AllocationsContext};
@@ -28,20 +28,8 @@ impl Allocations {
     ) {
         let id = AllocationId { slot: slot(job), epoch: Epoch { counter: 1, tender } };
         let Some(group) = spec.group(&id.slot.group) else { return };
-        let hold = Hold {
-            driver: cx.cluster.me(),
-            job,
-            group: group.name.clone(),
-            each: group.ask(),
-            which: group.gpus(),
-            footprint: Footprint::of(spec, group).into(),
-            count: 1,
-            until: now.moment,
-        };
-        cx.bidding.ledger_mut().hold(id.epoch, hold);
-        let Some(gpus) = cx.bidding.claim(&id) else { return };
         let generation = Generation { counter: 1, spec: hash };
-        let claim = fresh_claim(cx, now, &id, generation, gpus);
+        let Some(claim) = claim_here(cx, now, &id, generation, (spec, group)) else { return };
         use_volumes(now, Some(spec), &id, TaskEvent::Claimed, out);
         out.push(Effect::Tell(What::JobSubmitted { job, name: spec.name.clone() }));
         let edit = Edit::Submit { generation, over: Default::default(), at: now.wall };
@@ -55,4 +43,27 @@ impl Allocations {
         let own = self.by_id.values_mut().filter(|it| it.id.slot == *slot);
         own.flat_map(|it| &mut it.task).for_each(|task| task.stop_grace_ms = grace_ms);
     }
+}
+
+/// Takes the capacity for one task from the ledger, if it has that.
+pub(super) fn claim_here(
+    cx: &mut AllocationsContext<'_>,
+    now: Now,
+    id: &AllocationId,
+    generation: Generation,
+    (spec, group): (&JobSpec, &GroupSpec),
+) -> Option<Claim> {
+    let hold = Hold {
+        driver: cx.cluster.me(),
+        job: id.slot.job,
+        group: group.name.clone(),
+        each: group.ask(),
+        which: group.gpus(),
+        footprint: Footprint::of(spec, group).into(),
+        count: 1,
+        until: now.moment,
+    };
+    cx.bidding.ledger_mut().hold(id.epoch, hold);
+    let gpus = cx.bidding.claim(id)?;
+    Some(fresh_claim(cx, now, id, generation, gpus))
 }

@@ -2,14 +2,13 @@
 
 use gossip_core::slot::Epoch;
 
-use super::lifecycle::fresh_claim;
+use super::direct::claim_here;
 use super::{Allocations, AllocationsContext};
 use crate::effect::{Dice, Now};
 use crate::outbox::Outbox;
 use crate::policy::rollout::Roll;
 use crate::policy::{feasibility, surge};
-use crate::worker::footprint::Footprint;
-use crate::worker::ledger::{AllocationId, Hold};
+use crate::worker::ledger::AllocationId;
 
 impl Allocations {
     /// `old` is a replica of an older generation.
@@ -42,20 +41,8 @@ impl Allocations {
         }
         let epoch =
             Epoch { counter: cluster.state().epoch_counter(&slot) + 1, tender: dice.roll() };
-        let hold = Hold {
-            driver: cluster.me(),
-            job,
-            group: group.name.clone(),
-            each: group.ask(),
-            which: group.gpus(),
-            footprint: Footprint::of(spec, group).into(),
-            count: 1,
-            until: now.moment,
-        };
-        cx.bidding.ledger_mut().hold(epoch, hold);
         let id = AllocationId { slot, epoch };
-        let Some(gpus) = cx.bidding.claim(&id) else { return };
-        let claim = fresh_claim(cx, now, &id, generation, gpus);
+        let Some(claim) = claim_here(cx, now, &id, generation, (spec, group)) else { return };
         let won = vec![(id, claim, group.tasks.first().cloned())];
         self.claim_all(cluster, generation, Vec::new(), (won, spec), out);
     }
