@@ -83,14 +83,16 @@ def test_link_loss_and_partitions(cluster, holder):
     assert only_holder(cluster.hosts) is other
     run("ip", "link", "set", holder.name, "up")
 
-    # The switch stops forwarding, but the host keeps its link.
-    run("ip", "link", "set", other.name, "nomaster")
-    wait_until_served_by(holder)
-    time.sleep(STEADY_SECONDS)
-    run("ip", "link", "set", other.name, "master", "lan")
-    with staying_on(cluster, holder):
-        assert only_holder(cluster.hosts) is holder
-    wait_until_served_by(holder)
+    # The switch stops forwarding, but the host keeps its link. MAC addresses must not decide.
+    for isolated, connected in ((other, holder), (holder, other)):
+        # This namespace is the gateway, and would answer on the detached port too.
+        run("ip", "link", "set", isolated.name, "nomaster", "arp", "off")
+        wait_until_served_by(connected)
+        time.sleep(STEADY_SECONDS)
+        run("ip", "link", "set", isolated.name, "master", "lan", "arp", "on")
+        with staying_on(cluster, connected):
+            assert only_holder(cluster.hosts) is connected
+        wait_until_served_by(connected)
 
 
 def test_drain_hands_over(cluster, holder):
