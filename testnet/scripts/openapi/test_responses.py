@@ -31,6 +31,7 @@ EXCLUDED = (
     "shut_down",
     "update_node",
     # These would dial generated addresses.
+    "add_address",
     "seek_members",
     "configure_backups",
     "list_backups",
