@@ -13,8 +13,10 @@ fn cells(resource: Resource, object: &Value) -> Vec<(&'static str, String)> {
         )
     };
     let number = |value: &Value| value.as_u64().unwrap_or(0).to_string();
+    // An empty cell would shift the later columns for scripts that split at spaces.
     let list = |of: &Value, each: &dyn Fn(&Value) -> String| {
-        items(of).map(each).collect::<Vec<_>>().join(",")
+        let cells: Vec<_> = items(of).map(each).collect();
+        if cells.is_empty() { text(&Value::Null) } else { cells.join(",") }
     };
     let holds = |kind: &str| {
         items(&status["conditions"]).any(|it| it["type"] == kind && it["status"] == "True")
