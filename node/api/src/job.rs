@@ -60,70 +60,70 @@ options::options! {
     /// The public description of a job. Its fields are the flags of `starling run`.
     #[derive(Clone, Debug, Default)]
     pub struct JobRequest {
-        /// What to call the job; a name is made up from the command if not said
+        /// Job name; generated from the command by default
         name: Option<String> = job_name,
-        /// Run a plain process of whichever node, in no container
+        /// Run a process directly on the node, without a container
         exec: bool = parsed,
-        /// Keep this many copies running: a service
+        /// Run a service with this many replicas
         replicas: Option<u32> = within(0..=COUNT_MAX),
-        /// Keep a copy running on each node that may run it, and on each that joins
+        /// Run one replica on every eligible node, including nodes that join later
         global: bool = parsed,
-        /// Run this many tasks to their end: an array
+        /// Run an array of this many tasks to completion
         array: Option<u32> = within(1..=COUNT_MAX),
-        /// Start none of them before there is room for all
+        /// Start the array only when there is capacity for all its tasks
         gang: bool = parsed,
-        /// Run no more of them than this at a time
+        /// Maximum number of array tasks that run at once
         max_concurrent: Option<NonZeroU32> = parsed,
-        /// When what ended is started again: no, on-failure[:MAX], always, unless-stopped
+        /// Restart policy: no, on-failure[:MAX], always, unless-stopped
         restart: Option<RestartWord> = restart::word,
-        /// Start once this job is well, or has ended well
+        /// Start after this job is healthy or has succeeded
         after: Vec<String> = job_name,
-        /// Run it again and again: minute, hour, day, month, weekday, as cron does, or @daily; or
-        /// @never, but for when it is dispatched
+        /// Run on a cron schedule (minute, hour, day, month, weekday) or @daily; @never runs only
+        /// when dispatched
         cron: Option<String> = parsed,
-        /// The time zone of --cron, like Europe/Berlin [default: UTC]
+        /// The time zone of --cron, such as Europe/Berlin [default: UTC]
         time_zone: Option<String> = parsed,
-        /// Run on nodes alone that are so: node.labels.zone==attic, node.hostname!=h3
+        /// Run only on nodes that match this constraint: node.labels.zone==attic, node.hostname!=h3
         constraint: Vec<Constraint> = parsed,
-        /// Share the copies out over what this label says of nodes: spread=node.labels.zone
+        /// Spread replicas over the values of a node label: spread=node.labels.zone
         placement_pref: Vec<Spread> = parsed,
-        /// Have no more copies than this on one node
+        /// Maximum replicas per node
         replicas_max_per_node: Option<NonZeroU32> = parsed,
-        /// The namespace that it belongs to, which may have a quota [default: default]
+        /// Namespace of the job, whose quota applies [default: default]
         namespace: Option<String> = namespace,
-        /// How much it matters, 1 to 100: where there is no room, what matters less makes way for it
-        /// [default: 50]
+        /// Priority, 1 to 100; lower-priority jobs are preempted when capacity runs out [default:
+        /// 50]
         priority: Option<u8> = within(PRIORITIES),
-        /// Say something about the job: NAME[=VALUE]
+        /// Set a job label: NAME[=VALUE]
         label: Vec<Pair> = variable,
-        /// Take labels from a file, a line each
+        /// Read labels from a file, one per line
         label_file: Vec<PathBuf> = parsed,
         /// Limit each process: nofile=1024:2048, core=0, memlock=unlimited
         ulimit: Vec<(String, String)> = ulimit,
-        /// Set a variable; NAME alone takes its value from here
+        /// Set an environment variable; NAME alone copies its current value
         env: Vec<Pair> = variable,
-        /// Take variables from a file, a line each: NAME=VALUE, or NAME alone
+        /// Read environment variables from a file, one NAME=VALUE or NAME per line
         env_file: Vec<PathBuf> = parsed,
-        /// Start in this directory: of the container, or of the host for a process [default: / or scratch]
+        /// Working directory in the container, or on the host for a process [default: / or scratch]
         workdir: Option<String> = directory,
         /// Run as USER[:GROUP], by name or number; a process needs a node with --trust-jobs for it
         user: Option<String> = parsed,
-        /// What asks it to end, like SIGINT [default: SIGTERM]
+        /// Signal that stops the task, such as SIGINT [default: SIGTERM]
         stop_signal: Option<String> = parsed,
-        /// A shell command that runs in each task before a backup of its data
+        /// Shell command to run in each task before a backup of its data
         backup_command: Option<String> = parsed,
-        /// Time between the stop signal and SIGKILL, like 10, 30s or 5m [default: 10s]
+        /// Time between the stop signal and SIGKILL, such as 10, 30s or 5m [default: 10s]
         stop_timeout: Option<Duration> = times::parse,
-        /// Keep its standard input open; in the foreground, type into it
+        /// Keep standard input open, and attach to it in the foreground
         interactive: bool = parsed,
-        /// Give it a terminal
+        /// Allocate a terminal
         tty: bool = parsed,
-        /// Bring a file or a directory (DIR/. for what is in it) to where a process starts, so
-        /// that ./NAME is there on whichever node
+        /// Copy a file or directory (DIR/. for its contents) to the process's working directory, as
+        /// ./NAME
         ship: Vec<PathBuf> = parsed,
-        /// The image that a container runs from
+        /// Container image
         image: Option<String> = parsed,
-        /// The program and its arguments; over an image, those of its entrypoint
+        /// Command and arguments, or arguments for the image's entrypoint
         command: Vec<String> = parsed,
     }
     flatten loss: LossOptions;

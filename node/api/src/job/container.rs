@@ -25,30 +25,30 @@ options! {
     /// What a container is made of.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct ContainerOptions {
-        /// Run a container over this directory or tar archive of whichever node
+        /// Use this directory or tar archive on the node as the root file system
         rootfs: Option<String> = absolute,
-        /// What its image begins with, in place of the image's own entrypoint; "" for nothing
+        /// Override the image's entrypoint; "" clears it
         entrypoint: Option<String> = parsed,
-        /// A network to join, by name; or host, none, or container:JOB to share that job's network
-        /// [default: the default network of its namespace]
+        /// Networks to join, by name; or host, none, or container:JOB to share the network of that
+        /// job's replica [default: the default network of the namespace]
         network: Vec<NetworkChoice> = network,
-        /// Another DNS name for the job
+        /// Add a DNS name for the job
         network_alias: Vec<String> = alias,
-        /// Send HTTP requests to it from every node: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
+        /// Route HTTP requests from every node to the job: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
         route: Vec<Route> = parsed,
         /// Send connections to replicas even before their checks pass
         publish_not_ready: bool = parsed,
-        /// Lead ports of the node into it: [IP:][HOST:]CONTAINER[/udp], or ranges of them. Without HOST
-        /// the node chooses one, which `starling ps` shows. published=8080,target=80,mode=ingress
-        /// opens a port on every node
+        /// Publish a port or range: [IP:][HOST:]CONTAINER[/udp]. Without HOST the node chooses a
+        /// port, which `starling ps` shows (published=8080,target=80,mode=ingress opens a port on
+        /// every node)
         publish: Vec<Ports> = ports,
         /// Publish all exposed ports on ports that the node chooses
         publish_all: bool = parsed,
-        /// Add ports to those that -P publishes: PORT[-PORT][/udp]
+        /// Add ports to those that --publish-all publishes: PORT[-PORT][/udp]
         expose: Vec<Ports> = exposed,
         /// Add a supplementary group, by name or number
         group_add: Vec<String> = parsed,
-        /// Give it the node's devices, user ids and all capabilities; needs --trust-jobs
+        /// Grant the node's devices, user ids and all capabilities; needs --trust-jobs
         privileged: bool = parsed,
         /// Process namespace; host needs --trust-jobs
         pid: Option<NamespaceMode> = choice,
@@ -58,36 +58,36 @@ options! {
         uts: Option<NamespaceMode> = choice,
         /// User namespace; host needs --trust-jobs
         userns: Option<NamespaceMode> = choice,
-        /// Show a directory of the node, or a volume by name: SOURCE:TARGET[:ro]; ./DIR is the node's
-        /// directory of the path that it has here
+        /// Mount a node directory or named volume: SOURCE:TARGET[:ro]; ./DIR is expanded locally to
+        /// an absolute path on the node
         volume: Vec<MountSpec> = mounts::volume,
-        /// The same, and memory, in words: type=bind,source=/srv/data,target=/data,readonly
+        /// Add a bind, volume or tmpfs mount: type=bind,source=/srv/data,target=/data,readonly
         mount: Vec<MountSpec> = mounts::mount,
-        /// Memory as files: TARGET[:size=64m,mode=1777]
+        /// Mount a tmpfs: TARGET[:size=64m,mode=1777]
         tmpfs: Vec<MountSpec> = mounts::tmpfs,
-        /// Let it use a device of the node, or all in a directory: SOURCE[:TARGET[:r]]
+        /// Add a node device, or all devices in a directory: SOURCE[:TARGET[:r]]
         device: Vec<DeviceSpec> = device,
-        /// What it calls itself
+        /// Container hostname
         hostname: Option<String> = parsed,
-        /// Let nothing change its root
+        /// Mount the root file system read-only
         read_only: bool = parsed,
-        /// Give it a capability, within its own ids, like NET_RAW or ALL
+        /// Add a capability within the container's user namespace, such as NET_RAW or ALL
         cap_add: Vec<String> = parsed,
-        /// Take a capability from it, like CHOWN or ALL
+        /// Drop a capability, such as CHOWN or ALL
         cap_drop: Vec<String> = parsed,
-        /// Set a kernel parameter of its own: net.ipv4.ip_forward=1
+        /// Set a namespaced kernel parameter: net.ipv4.ip_forward=1
         sysctl: Vec<(String, String)> = pair,
-        /// Run a small first process that reaps what its program leaves behind
+        /// Run an init process that reaps orphaned processes
         init: bool = parsed,
-        /// Give it a time namespace: its uptime and monotonic clocks begin with it
+        /// Use a time namespace, so that uptime and monotonic clocks start at zero
         own_clocks: bool = parsed,
-        /// Size of its /dev/shm, like 256m [default: 64m]
+        /// Size of /dev/shm, such as 256m [default: 64m]
         shm_size: Option<u64> = parse_bytes,
-        /// What only nodes with --trust-jobs grant
+        /// Relax isolation; needs a node with --trust-jobs
         trust: Vec<TrustWord> = choice,
-        /// no-new-privileges, seccomp=unconfined or systempaths=unconfined
+        /// Security option: no-new-privileges, seccomp=unconfined or systempaths=unconfined
         security_opt: Vec<SecurityWord> = security::option,
-        /// When its image is asked for at its registry
+        /// When to pull the image from its registry
         pull: Option<PullWord> = choice,
         /// Use the image for this platform, such as linux/arm64, on nodes that can run it
         platform: Option<String> = parse_platform,

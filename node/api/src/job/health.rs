@@ -14,24 +14,23 @@ options! {
     /// How a task is asked.
     #[derive(Clone, Debug, Default)]
     pub struct HealthOptions {
-        /// Ask whether it is well with this line for its /bin/sh: 0 means it is
+        /// Health check command, run with /bin/sh; exit code 0 is healthy
         health_cmd: Option<String> = parsed,
-        /// Ask by HTTP at a port of its own, like 8080/healthz: 200 to 399 mean that it is well
+        /// HTTP health check, such as 8080/healthz; status 200 to 399 is healthy
         health_http: Option<HealthTest> = http,
-        /// Ask whether it takes connections at a port of its own
+        /// TCP port to connect to as a health check
         health_tcp: Option<u16> = within(1..=u16::MAX),
-        /// What becomes of a service's task that is not well; with none it goes on, and is not ready
-        /// [default: restart]
+        /// Action for an unhealthy replica; none leaves it running but not ready [default: restart]
         health_on_failure: Option<String> = one_of(&["restart", "none"]),
-        /// Time between two checks, like 10s or 1m30s [default: 30s]
+        /// Time between health checks, such as 10s or 1m30s [default: 30s]
         health_interval: Option<Duration> = times::parse,
-        /// How long one may take [default: 30s]
+        /// Timeout of each health check [default: 30s]
         health_timeout: Option<Duration> = times::parse,
-        /// How many failures in a row mean that it is not well [default: 3]
+        /// Consecutive failures before a task is unhealthy [default: 3]
         health_retries: Option<u32> = parsed,
-        /// How long after its start failures do not count [default: 0s]
+        /// Time after startup during which failures are ignored [default: 0s]
         health_start_period: Option<Duration> = times::parse,
-        /// Do not ask, whatever its image says
+        /// Disable health checks, including the image's
         no_healthcheck: bool = parsed,
     }
 }
@@ -78,18 +77,18 @@ options! {
     /// How a task is asked whether it is ready.
     #[derive(Clone, Debug, Default)]
     pub struct ReadyOptions {
-        /// Ask whether it is ready with this line for its /bin/sh. One that is not goes on; updates,
-        /// drains and --after wait for it
+        /// Readiness check command, run with /bin/sh. A task that is not ready keeps running;
+        /// updates, drains and --after wait for it
         ready_cmd: Option<String> = parsed,
-        /// Ask that by HTTP at a port of its own, like 8080/ready
+        /// HTTP readiness check, such as 8080/ready
         ready_http: Option<HealthTest> = http,
-        /// It is ready when it takes connections at a port of its own
+        /// TCP port to connect to as a readiness check
         ready_tcp: Option<u16> = within(1..=u16::MAX),
-        /// Time between two of these checks [default: 2s]
+        /// Time between readiness checks [default: 2s]
         ready_interval: Option<Duration> = times::parse,
-        /// An update has failed with a copy that is not ready after so long [default: 5m]
+        /// Fail an update if a replica is not ready within this time [default: 5m]
         ready_deadline: Option<Duration> = times::parse,
-        /// Do not ask whether it is ready
+        /// Disable readiness checks
         no_readycheck: bool = parsed,
     }
 }

@@ -9,7 +9,7 @@ use super::options::{one_of, options};
 options! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct LogOptions {
-        /// Both drivers keep rotated files on the node, which `starling logs` reads
+        /// Log driver; local and json-file both keep rotated files for `starling logs` on the node
         log_driver: Option<String> = one_of(&["local", "json-file"]),
         /// Set log rotation: max-size=8m (64k to 1g), max-file=2 (1 to 1000)
         log_opt: Vec<LogOption> = option,

@@ -10,18 +10,18 @@ options! {
     /// What is to be done then.
     #[derive(Clone, Debug, Default)]
     pub struct LossOptions {
-        /// What to do when a node is lost: replace starts its replicas elsewhere, with empty volumes;
-        /// wait never moves them; never-twice moves those without volumes once they have stopped
-        /// [default: replicas with volumes wait, others are replaced]
+        /// What to do when a node is lost: replace starts its replicas elsewhere, with empty
+        /// volumes; wait never moves them; never-twice moves those without volumes once they have
+        /// stopped [default: replicas with volumes wait, others are replaced]
         on_loss: Option<OnLoss> = on_loss,
         /// Which of two replicas stays after a partition [default: original for a service,
         /// replacement for a batch job]
         heal: Option<String> = one_of(&["replacement", "original"]),
-        /// Whether a task of a batch runs anew that was lost: on-loss, at most N times, or never, which
-        /// waits for a silent node. Then it has failed, with 125 [default: on-loss]
+        /// When to rerun a lost batch task: on-loss, at most N times, or never, which waits for an
+        /// unreachable node. A task with no reruns left fails with exit code 125 [default: on-loss]
         rerun: Option<Reruns> = rerun,
-        /// Place a copy that fails anew, on another node if one has room, at most so often: a batch's task
-        /// after its restarts, a service's copy after three failures in a row [default: 0]
+        /// Reschedule a failing task up to N times, on another node if possible: a batch task after
+        /// its restarts, a replica after three consecutive failures [default: 0]
         reschedule: Option<u32> = parsed,
     }
 }

@@ -14,13 +14,13 @@ options! {
     /// Names and resolvers of a container.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct NamesOptions {
-        /// Let it know a host by name: db:10.0.0.7, or node:host-gateway for its node
+        /// Add an /etc/hosts entry: db:10.0.0.7, or node:host-gateway for the node
         add_host: Vec<HostSpec> = host,
-        /// Let it ask this resolver, in place of those that its node asks
+        /// Use this DNS server instead of the node's
         dns: Vec<IpAddr> = parsed,
-        /// Look for short names in this domain, in place of its node's; . for nowhere
+        /// Use this DNS search domain instead of the node's; . for none
         dns_search: Vec<String> = parsed,
-        /// Give its resolver an option, in place of its node's, like ndots:2
+        /// Use this resolver option instead of the node's, such as ndots:2
         dns_option: Vec<String> = parsed,
     }
 }

@@ -15,18 +15,18 @@ options! {
     /// Beside whom, with what, and for how long.
     #[derive(Clone, Debug, Default)]
     pub struct PlacementOptions {
-        /// Run on nodes alone that have a copy of this job
+        /// Run only on nodes that have a replica of this job
         near: Vec<String> = job_name,
-        /// Share no node with this job
+        /// Never share a node with this job
         avoid: Vec<String> = job_name,
-        /// Prefer the emptiest node, or with binpack the fullest that has room; rebalance also moves
-        /// copies that run to a node that has two fewer [default: spread]
+        /// Placement strategy: spread prefers the emptiest node, binpack the fullest that fits;
+        /// rebalance also moves running replicas to a node that has two fewer [default: spread]
         strategy: Option<String> = one_of(&["spread", "binpack", "rebalance"]),
-        /// Set aside for each some of what `starling node resource` says a node has: licence=1; 0 for none
+        /// Reserve a named resource (see `starling node resource`) per task: licence=1; 0 for none
         generic_resource: Vec<(PoolName, u64)> = amount,
-        /// Set aside so much of its node's disk for each, like 20g; it is counted, and limits no file
+        /// Disk space to reserve per task, such as 20g; used for scheduling and not enforced
         reserve_disk: Option<u64> = parse_bytes,
-        /// Stop a task that has run this long, like 90m: it has failed, with 124; 0 for no limit
+        /// Stop a task after this time, such as 90m, with exit code 124; 0 for no limit
         time_limit: Option<Duration> = times::parse,
     }
 }

@@ -19,38 +19,37 @@ options! {
     /// What each task gets, and is held to.
     #[derive(Clone, Debug, Default)]
     pub struct ResourceOptions {
-        /// Cores each gets and is held to, like 2, 0.5 or 500m; 0 for no limit
+        /// CPU reservation and limit per task, such as 2, 0.5 or 500m; 0 for no limit
         cpus: Option<u64> = parse_cpu,
-        /// Memory each gets and is held to, like 512m or 1GiB; 0 for no limit
+        /// Memory reservation and limit per task, such as 512m or 1GiB; 0 for no limit
         memory: Option<u64> = parse_bytes,
-        /// Memory and swap each is held to together; -1 for any swap [default: --memory, no swap]
+        /// Limit on memory plus swap; -1 for unlimited swap [default: --memory, no swap]
         memory_swap: Option<Swap> = swap,
-        /// Memory that is taken from it last when the node runs short
+        /// Memory that is reclaimed last under memory pressure
         memory_reservation: Option<u64> = parse_bytes,
-        /// Memory above which it is slowed down, and not killed; needs control groups of version 2
+        /// Throttle the task above this memory usage; needs cgroup v2
         memory_high: Option<u64> = parse_bytes,
-        /// Cores to set aside for each without holding it to them [default: --cpus or 0.1]
+        /// CPUs to reserve per task, without setting a limit [default: --cpus or 0.1]
         reserve_cpu: Option<u64> = parse_cpu,
-        /// Memory to set aside for each without holding it to that [default: --memory or 64MiB]
+        /// Memory to reserve per task, without setting a limit [default: --memory or 64MiB]
         reserve_memory: Option<u64> = parse_bytes,
-        /// GPUs for each alone: a number, all, device=0,1 or device=UUID; Docker's other words, too
+        /// Exclusive GPUs per task, in Docker's syntax: a number, all, device=0,1 or device=UUID
         gpus: Option<GpuWords> = gpus::read,
-        /// Run on these processors of the node only, like 0-2,4
+        /// Run only on these CPUs, such as 0-2,4
         cpuset_cpus: Option<String> = parsed,
-        /// Processes and threads each may have; -1 or 0 for any number [default: 2048]
+        /// Maximum processes and threads per task; -1 or 0 for no limit [default: 2048]
         pids_limit: Option<u32> = pids,
-        /// Its share of contended disks, 10 to 1000 [default: 100]
+        /// Relative block I/O weight, 10 to 1000 [default: 100]
         blkio_weight: Option<u16> = within(IO_WEIGHTS),
-        /// Bytes a second read of a disk of the node, like /dev/sda:10m
+        /// Limit bytes per second read from a disk, such as /dev/sda:10m
         device_read_bps: Vec<Rate> = bytes_a_second,
-        /// Bytes a second written to a disk
+        /// Limit bytes per second written to a disk
         device_write_bps: Vec<Rate> = bytes_a_second,
-        /// Reads a second of a disk, like /dev/sda:500
+        /// Limit reads per second from a disk, such as /dev/sda:500
         device_read_iops: Vec<Rate> = a_second,
-        /// Writes a second to a disk
+        /// Limit writes per second to a disk
         device_write_iops: Vec<Rate> = a_second,
-        /// How willingly the kernel kills it when the node runs out of memory, -1000 to 1000;
-        /// below 0 needs a node with --trust-jobs
+        /// OOM score adjustment, -1000 to 1000; below 0 needs a node with --trust-jobs
         oom_score_adj: Option<i32> = within(OOM_SCORES),
     }
 }

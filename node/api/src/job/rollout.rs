@@ -13,19 +13,19 @@ options! {
     /// The rule of a service's updates.
     #[derive(Clone, Debug, Default)]
     pub struct RollOptions {
-        /// Replace this many copies of a service at a time, 0 for all at once [default: 1]
+        /// Number of replicas to replace at once; 0 for all [default: 1]
         update_parallelism: Option<u32> = within(0..=COUNT_MAX),
-        /// How long a new copy must run before the next one is replaced, unless its checks go well
+        /// Time that a new replica must run before the update continues, unless its checks pass
         /// sooner [default: 5s]
         update_monitor: Option<Duration> = times::parse,
-        /// With start-first a replica keeps running until its replacement is ready
-        /// [default: stop-first]
+        /// Update order; start-first keeps a replica until its replacement is ready [default:
+        /// stop-first]
         update_order: Option<String> = one_of(&["stop-first", "start-first"]),
-        /// In place of order and parallelism: how many successors may start first at a time [default: 0]
+        /// Maximum extra replicas during an update; replaces order and parallelism [default: 0]
         update_max_surge: Option<u16> = parsed,
-        /// And how many copies may stop first beside them [default: 1]
+        /// Maximum replicas that stop before their replacements start [default: 1]
         update_max_unavailable: Option<u16> = parsed,
-        /// What becomes of an update when a new copy fails before it is ready [default: pause]
+        /// Action when a new replica fails before it is ready [default: pause]
         update_failure_action: Option<String> = one_of(&["pause", "rollback"]),
     }
 }
