@@ -301,13 +301,15 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     Ok(())
 }
 
-fn report(status: &Status) -> OverlayReport {
+fn host_networks(status: &Status) -> impl Iterator<Item = Ipv4Net> {
     let networks = status.host_networks.iter().take(NETWORKS_MAX);
-    let networks =
-        networks.filter_map(|network| Ipv4Net::new(network.base(), network.prefix()).ok());
+    networks.filter_map(|network| Ipv4Net::new(network.base(), network.prefix()).ok())
+}
+
+fn report(status: &Status) -> OverlayReport {
     OverlayReport {
         port: status.port,
-        networks: networks.collect(),
+        networks: host_networks(status).collect(),
         floating: floating::states(status),
     }
 }
@@ -335,8 +337,8 @@ async fn apply(
     let blocked = updater.blocked.update(manager, directory, &status);
     status.warnings.extend(blocked);
     status.warnings.extend(directory.floating.warnings(&status));
-    let is_included = |network: &Ipv4Net| !range.can_exclude(network);
-    status.warnings.extend(report(&status).networks.into_iter().find(is_included).map(|network| {
+    let overlapping = host_networks(&status).find(|network| !range.can_exclude(network));
+    status.warnings.extend(overlapping.map(|network| {
         format!(
             "the cluster network {range} overlaps this host's route to {network}, so its processes \
              cannot reach services, and machines in both cannot talk to containers; fix: starling \

@@ -8,6 +8,7 @@ import pytest
 
 from ..common import expect, run, wait_until
 from ..frameworks.wire import Json
+from ..network.floating import ADDRESS
 from .kubectl import (
     IDLE,
     TIMEOUT,
@@ -178,7 +179,7 @@ def test_ingress(target: Target) -> None:
 
 
 def test_load_balancer_address(target: Target) -> None:
-    kubectl, host, address = target.kubectl, target.hosts[0], "192.0.2.50"
+    kubectl, host, address = target.kubectl, target.hosts[0], ADDRESS
     spec = {"type": "LoadBalancer", "selector": {"app": "public"}, "ports": [{"port": 8080}]}
     server = pod("public", SERVE, READY)
     server["metadata"]["labels"] = {"app": "public"}

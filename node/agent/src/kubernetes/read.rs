@@ -151,7 +151,9 @@ impl Kubernetes {
                     self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items
             }
             Resource::Service | Resource::Ingress => {
-                snapshot.services = self.network.list_services(principal).await?.items;
+                if resource == Resource::Service {
+                    snapshot.services = self.network.list_services(principal).await?.items;
+                }
                 let addresses = self.network.list_addresses().await?.items;
                 snapshot.floating = addresses.into_iter().map(|view| view.address).collect();
             }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::container::{Networking, PortSpec};
+use gossip_core::container::{IngressPort, Networking, PortSpec, Route};
 use gossip_core::fact::NodeCard;
 use gossip_core::overlay::OverlaySettings;
 use gossip_core::spec::{JobSpec, TaskSpec, reference};
@@ -17,7 +17,7 @@ use starling_api::types::Complaint;
 use starling_core::Core;
 
 use super::NetworkManager;
-use super::directory::{Directory, container};
+use super::directory::{Directory, Entry, container};
 use crate::error::ServiceError;
 use crate::store::Reader;
 use crate::store::admission::Port;
@@ -47,20 +47,21 @@ enum Owner<'a> {
     Node(&'a str),
 }
 
+impl<'a> Owner<'a> {
+    fn of(entry: &'a Entry) -> Self {
+        Self::Job(&entry.namespace, &entry.name, entry.selection.is_some())
+    }
+}
+
 struct PortTable<'a>(Vec<(Port, Use, Owner<'a>)>);
 
 impl<'a> PortTable<'a> {
     fn of(core: &'a Core, directory: &'a Directory) -> Self {
         let (state, mut rows) = (core.state(), Vec::new());
         for entry in &directory.services {
-            let owner = Owner::Job(&entry.namespace, &entry.name, entry.selection.is_some());
-            let tls = entry.routes.iter().map(|(route, _)| route.tls.is_some()).max();
-            let ingress =
-                entry.ingress.iter().map(|port| Port { number: port.published, udp: port.udp });
-            rows.extend(ingress.map(|port| (port, Use::Ingress, owner)));
-            rows.extend(
-                proxy_ports(&directory.settings, tls).map(|port| (port, Use::Proxy, owner)),
-            );
+            let routes = entry.routes.iter().map(|(route, _)| route);
+            let uses = ports_on_all_nodes(&directory.settings, &entry.ingress, routes);
+            rows.extend(uses.map(|(port, kind)| (port, kind, Owner::of(entry))));
         }
         for (job, _) in state.jobs().filter(|(_, intent)| intent.is_live()) {
             let Some((_, spec)) = state.spec_of(job) else { continue };
@@ -84,8 +85,21 @@ impl<'a> PortTable<'a> {
     }
 }
 
-/// `tls` is `None` without routes, and otherwise says whether one has TLS.
-fn proxy_ports(settings: &OverlaySettings, tls: Option<bool>) -> impl Iterator<Item = Port> {
+fn ports_on_all_nodes<'a>(
+    settings: &OverlaySettings,
+    ingress: &[IngressPort],
+    routes: impl Iterator<Item = &'a Route>,
+) -> impl Iterator<Item = (Port, Use)> {
+    let ingress = ingress.iter().map(|port| (port.into(), Use::Ingress));
+    ingress.chain(proxy_ports(settings, routes).map(|port| (port, Use::Proxy)))
+}
+
+/// Any route needs the HTTP port, and one with TLS also the HTTPS port.
+fn proxy_ports<'a>(
+    settings: &OverlaySettings,
+    routes: impl Iterator<Item = &'a Route>,
+) -> impl Iterator<Item = Port> {
+    let tls = routes.map(|route| route.tls.is_some()).max();
     let https = tls.filter(|tls| *tls).map(|_| settings.https_port);
     tls.map(|_| settings.http_port)
         .into_iter()
@@ -215,13 +229,8 @@ async fn check(
         let (directory, me) = (Directory::of(reader), Owner::Job(&namespace, &name, selects));
         let (table, visible) =
             (PortTable::of(reader.core, &directory), hides_others.then_some(&*namespace));
-        let tls = wanted.routes.iter().map(|route| route.tls.is_some()).max();
-        let ingress =
-            wanted.ingress.iter().map(|port| Port { number: port.published, udp: port.udp });
-        let uses = (plain.iter().map(|port| (*port, Use::Plain)))
-            .chain(ingress.map(|port| (port, Use::Ingress)))
-            .chain(proxy_ports(&directory.settings, tls).map(|port| (port, Use::Proxy)));
-        let uses: Vec<_> = uses.collect();
+        let mut uses: Vec<_> = plain.iter().map(|port| (*port, Use::Plain)).collect();
+        uses.extend(ports_on_all_nodes(&directory.settings, &wanted.ingress, wanted.routes.iter()));
         for &(port, kind) in &uses {
             let own = (kind != Use::Proxy && uses.contains(&(port, Use::Proxy)))
                 .then_some((Use::Proxy, me));
@@ -230,7 +239,7 @@ async fn check(
             }
         }
         for other in &directory.services {
-            let owner = Owner::Job(&other.namespace, &other.name, other.selection.is_some());
+            let owner = Owner::of(other);
             for (old, _) in other.routes.iter().filter(|_| owner != me) {
                 let is_foreign = other.namespace != namespace && old.host != "*";
                 if wanted
@@ -256,7 +265,7 @@ pub(super) fn check_proxy_ports(
     let directory = Directory::of(reader);
     let routes = directory.services.iter().flat_map(|entry| &entry.routes);
     let table = PortTable::of(reader.core, &directory);
-    for port in proxy_ports(new, routes.map(|(route, _)| route.tls.is_some()).max()) {
+    for port in proxy_ports(new, routes.map(|(route, _)| route)) {
         if let Some((used, owner)) = table.rival(port, Use::Proxy, None) {
             return Err(port_taken(port, Use::Proxy, used, &describe(owner, None)));
         }

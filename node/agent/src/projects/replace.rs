@@ -203,8 +203,7 @@ pub(super) async fn check_ports(
         .into_iter()
         .flat_map(|own| &own.ingress)
         .filter(|port| !held.contains(&(port.published, port.udp)));
-    let ports: Vec<_> =
-        ingress.map(|port| Port { number: port.published, udp: port.udp }).collect();
+    let ports: Vec<_> = ingress.map(Port::from).collect();
     let agent = &projects.agent;
     let node = group.pinned_node().or(group.prefers).unwrap_or(agent.facts.node);
     let Some(port) = host_ports::taken_on(agent, node, &ports).await else { return Ok(()) };

@@ -253,7 +253,7 @@ impl Rollout<'_> {
         if let Some(port) = closed.filter(|_| {
             job.tasks.iter().any(|task| task.is_running() && task.view.node == Some(agent.node))
         }) {
-            return Err(port_taken(Port { number: port.published, udp: port.udp }, &agent.name));
+            return Err(port_taken(Port::from(&port), &agent.name));
         }
         if job.view.updating.as_ref().is_some_and(|update| update.held) {
             let complaint = Complaint::new(

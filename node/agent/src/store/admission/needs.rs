@@ -26,6 +26,12 @@ pub(crate) struct Port {
     pub(crate) udp: bool,
 }
 
+impl From<&IngressPort> for Port {
+    fn from(port: &IngressPort) -> Self {
+        Self { number: port.published, udp: port.udp }
+    }
+}
+
 impl std::fmt::Display for Port {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "port {}/{}", self.number, if self.udp { "udp" } else { "tcp" })
