@@ -44,8 +44,8 @@ use crate::cli::command::Command;
 use crate::cli::errors::Failed;
 use crate::cli::image::ImageCommand;
 use crate::cli::output::{Format, Output};
-use crate::client::Client;
 use crate::client::door::Door;
+use crate::client::{Client, contexts};
 
 /// Turns a handful of machines into one computer: any peer takes a job, peers bid, the best one runs it
 #[derive(Debug, Parser)]
@@ -82,6 +82,17 @@ struct Global {
     /// Connect to another host's agent
     #[arg(long, global = true, value_name = "HOST[:PORT]", help_heading = "Global options")]
     peer: Option<String>,
+    /// Use this saved login, or `local` for this host's agent
+    #[arg(
+        id = "saved_context",
+        long = "context",
+        global = true,
+        value_name = "NAME",
+        env = "STARLING_CONTEXT",
+        hide_env = true,
+        help_heading = "Global options"
+    )]
+    context: Option<String>,
     /// Print the API response as JSON
     #[arg(long, global = true, help_heading = "Global options")]
     json: bool,
@@ -134,7 +145,7 @@ fn format_of(global: &Global) -> Format {
 }
 
 fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
-    let Global { data, socket, peer, .. } = cli.global;
+    let Global { data, socket, peer, context, .. } = cli.global;
     match cli.command {
         Command::Version => return version::run(out),
         Command::Manual(ref command) => return manual::run(command),
@@ -159,7 +170,13 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     if let Command::Login(args) = cli.command {
         return block_on(login::run(args, out));
     }
-    if let Some(peer) = peer {
+    if let Command::Context { command } = cli.command {
+        return login::context::run(command, out);
+    }
+    let context = context.filter(|name| !name.is_empty());
+    let remote = context.as_deref().filter(|name| *name != contexts::LOCAL);
+    if peer.is_some() || remote.is_some() {
+        let door = Door::remote(remote, peer.as_deref());
         return match cli.command {
             Command::Up(_)
             | Command::Join(_)
@@ -167,23 +184,26 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
             | Command::AgentStart(_)
             | Command::Service(_) => {
                 Err(Complaint::new("local_only", "cannot start an agent remotely")
-                    .hint("run this command there, without --peer")
+                    .hint("run this command there, without --peer or --context")
                     .into())
             }
             Command::Backup(BackupArgs { command: None, .. }) | Command::Restore(_) => Err(
                 Complaint::new("local_only", "a host's key cannot be transferred over the network")
-                    .hint("run this command there, without --peer")
+                    .hint("run this command there, without --peer or --context")
                     .into(),
             ),
             Command::Doctor | Command::Runtime { .. } => {
                 Err(Complaint::new("local_only", "cannot check a host remotely")
-                    .hint("run this command there, without --peer")
+                    .hint("run this command there, without --peer or --context")
                     .into())
             }
-            Command::Down(args) => {
-                block_on(down::run(args, &mut Client::new(Door::peer(&peer)), None, out))
+            Command::Down(_) if peer.is_none() => {
+                Err(Complaint::new("usage", "a context does not name the node to stop")
+                    .hint("add --peer HOST, or use --context local")
+                    .into())
             }
-            command => block_on(ask(command, &mut Client::new(Door::peer(&peer)), out)),
+            Command::Down(args) => block_on(down::run(args, &mut Client::new(door), None, out)),
+            command => block_on(ask_remote(command, door, out)),
         };
     }
     let places = Places::choose(data.as_deref(), socket.as_deref(), &Surroundings::here())?;
@@ -206,10 +226,26 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
             block_on(down::run(args, &mut client, Some(&places.data), out))
         }
         command => {
-            let mut client = Client::new(Door::Unix(places.socket_to_ask().to_owned()));
-            block_on(ask(command, &mut client, out))
+            let is_named =
+                [&data, &socket].into_iter().flatten().any(|path| !path.as_os_str().is_empty());
+            match (!is_named && context.is_none())
+                .then(|| contexts::default(places.is_node()))
+                .flatten()
+            {
+                Some(name) => block_on(ask_remote(command, Door::remote(Some(&name), None), out)),
+                None => {
+                    let mut client = Client::new(Door::Unix(places.socket_to_ask().to_owned()));
+                    block_on(ask(command, &mut client, out))
+                }
+            }
         }
     }
+}
+
+async fn ask_remote(command: Command, door: Door, out: Output) -> Result<u8, Failed> {
+    let mut client = Client::new(door);
+    contexts::learn_members(&mut client).await?;
+    Box::pin(ask(command, &mut client, out)).await
 }
 
 async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -273,7 +309,9 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Tag(args) => image::run(ImageCommand::Tag(args), client, out).await,
         Command::Rmi(args) => image::run(ImageCommand::Rm(args), client, out).await,
         Command::Bundle { command } => bundle::run(command, client, out).await,
-        Command::Status => status::run(client, out).await,
+        Command::Status { check } => status::run(check, client, out).await,
+        Command::Alert { command } => cluster::monitoring::alert(command, client, out).await,
+        Command::Syslog { command } => cluster::monitoring::syslog(command, client, out).await,
         Command::Why { job } => why::run(&job, client, out).await,
         Command::Conflicts => conflicts::run(client, out).await,
         Command::Events(args) => events::run(args, client, out).await,
@@ -287,6 +325,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Service(_)
         | Command::Manual(_)
         | Command::Login(_)
+        | Command::Context { .. }
         | Command::Restore(_)
         | Command::Doctor
         | Command::Runtime { .. }

@@ -7,6 +7,7 @@
 //!
 //! Nothing here retries: a caller that may ask twice knows that it may.
 
+pub(crate) mod contexts;
 pub(crate) mod door;
 pub(crate) mod jobs;
 pub(crate) mod lines;

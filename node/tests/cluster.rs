@@ -255,8 +255,8 @@ fn logs_of_a_service_that_was_started_often_tell_its_last_starts_and_go_on_with_
     until("it was started six times", || started() >= 6);
     for host in &hosts {
         let told = host.run(&["logs", "flaky"]).ok();
-        assert!((1..=2).contains(&told.lines().count()), "the last starts alone: {told}");
-        assert!(!told.contains("start 1\n") && told.contains("start "), "{told}");
+        assert!((3..=4).contains(&told.lines().count()), "the first and the last starts: {told}");
+        assert!(told.starts_with("start 1\n") && !told.contains("start 2\n"), "{told}");
         let last = host.run(&["logs", "-n", "1", "flaky"]).ok();
         assert_eq!(last.lines().count(), 1, "{last}");
         let told = host.run(&["logs", "flaky.2"]);

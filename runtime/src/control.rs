@@ -104,6 +104,7 @@ impl Runtime {
         }
         let (events, receiver) = mpsc::channel(EVENTS);
         let busy = Mutex::default();
+        let known = Mutex::new(standings.iter().map(|(id, _)| id).chain(&over).cloned().collect());
         let (launches, next_spare) = (Launches::default(), 0.into());
         let shared = Shared {
             tasks,
@@ -112,6 +113,7 @@ impl Runtime {
             caller,
             events,
             busy,
+            known,
             launches,
             next_spare,
             loans,
@@ -158,6 +160,7 @@ impl Runtime {
         if !shared.reserve(&id) {
             return Err(LaunchError::Exists { id });
         }
+        shared.known.lock().unwrap_or_else(PoisonError::into_inner).insert(id.clone());
         let underway = shared.launches.begin(&id);
         launch = self.lend(launch, &underway).await?;
         launch.deadline_boot_ns = underway.deadline().or(launch.deadline_boot_ns);
@@ -370,10 +373,19 @@ impl Runtime {
         let (shared, name) = (Arc::clone(&self.0.shared), id.clone());
         let removed = blocking(move || {
             let removed = remove(&shared, &name);
+            shared.known.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
             shared.release(&name);
             removed
         });
         removed.await.map_err(|source| RemoveError::Io { id: id.clone(), source })?
+    }
+
+    /// The tasks whose ids begin with `prefix`, running or ended. One that failed to launch may
+    /// have no directory.
+    pub fn tasks_with_prefix(&self, prefix: &TaskId) -> Vec<TaskId> {
+        let known = self.0.shared.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = known.range(prefix..);
+        later.take_while(|id| id.as_str().starts_with(prefix.as_str())).cloned().collect()
     }
 
     /// Reads a task's log, running or ended.
@@ -387,7 +399,12 @@ impl Runtime {
         }
     }
 
-    /// Firewall and DNS problems that affect containers on the bridge.
+    /// Why containers on the bridge cannot resolve outside names, if so.
+    pub fn resolver_warning(&self) -> Option<String> {
+        self.0.shared.loans.may_bridge().then(crate::net::resolver_warning)?
+    }
+
+    /// Firewall problems that affect containers on the bridge.
     pub fn network_warnings(&self) -> Vec<String> {
         self.0.shared.loans.network_warnings()
     }

@@ -479,11 +479,7 @@ impl Loans {
     pub(crate) fn network_warnings(&self) -> Vec<String> {
         // The lock is held for long only while the bridge is created or removed.
         let bridge = self.bridge.try_lock().ok().and_then(|bridge| bridge.clone());
-        let mut warnings = bridge.map(|bridge| bridge.warnings()).unwrap_or_default();
-        if self.may_bridge() {
-            warnings.extend(net::resolver_warning());
-        }
-        warnings
+        bridge.map(|bridge| bridge.warnings()).unwrap_or_default()
     }
 
     /// Whether there may be rules of ours to look after.

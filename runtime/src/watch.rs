@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) caller: Caller,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) busy: Mutex<BTreeSet<TaskId>>,
+    /// The tasks that were found or launched, and not removed since.
+    pub(crate) known: Mutex<BTreeSet<TaskId>>,
     pub(crate) launches: Launches,
     /// Where the next spare directory is put.
     pub(crate) next_spare: AtomicUsize,

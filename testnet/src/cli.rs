@@ -176,6 +176,9 @@ pub(crate) enum Command {
     /// Test backups and restores with restic
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet backups recovery")]
     Backups(Script),
+    /// Test the problem list, alerts, log forwarding and contexts
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet operations alerts")]
+    Operations(Script),
     /// Run PostgreSQL and SQLite on replicated volumes under seeded faults
     #[command(
         disable_help_flag = true,

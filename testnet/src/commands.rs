@@ -107,6 +107,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Replication(args) => script::run("replication", args),
         Command::ChaosMirror(args) => script::run("replication.chaos", args),
         Command::Backups(args) => script::run("backups", args),
+        Command::Operations(args) => script::run("operations", args),
         Command::Survive(args) => script::run("survive", args),
         Command::Shares(args) => script::run("shares", args),
         Command::Volumes(args) => script::run("volumes", args),

@@ -223,7 +223,7 @@ fn front_ends_neither_write_documents_nor_poll() {
 }
 
 /// The modules of the agent, from the bottom up. Each imports only from earlier layers.
-const AGENT_LAYERS: [&[&str]; 15] = [
+const AGENT_LAYERS: [&[&str]; 16] = [
     &["host"],
     &["error"],
     &["access"],
@@ -237,6 +237,7 @@ const AGENT_LAYERS: [&[&str]; 15] = [
     &["jobs", "tasks"],
     &["containers", "frameworks", "kubernetes"],
     &["backups", "projects"],
+    &["monitoring"],
     &["service"],
     &["event_loop", "lib"],
 ];

@@ -75,6 +75,7 @@ pub(crate) fn claim(job: JobId, index: u32) -> Claim {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),

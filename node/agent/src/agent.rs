@@ -89,7 +89,7 @@ impl Agent {
             store,
             gossip,
             runtime,
-            events: Events::new(),
+            events: Events::open(&facts.data),
             facts,
             tasks: TaskTracker::new(),
             stop,

@@ -4,6 +4,8 @@ pub mod clock;
 pub(crate) mod grants;
 pub mod launch;
 pub mod systemd;
+pub(crate) mod tls;
+pub mod usage;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -43,13 +45,7 @@ pub(crate) fn cpu_milli() -> u64 {
 
 /// Memory to offer: all but a tenth.
 pub(crate) fn memory_bytes() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))
-        .and_then(|rest| rest.trim().strip_suffix("kB"))
-        .and_then(|kib| kib.trim().parse::<u64>().ok())
-        .map_or(MEMORY_UNKNOWN, |kib| kib.saturating_mul(1024));
+    let total = usage::memory("MemTotal:").unwrap_or(MEMORY_UNKNOWN);
     total / 100 * (100 - MEMORY_KEPT_PERCENT)
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod conflicts;
 pub(crate) mod find;
 pub(crate) mod forecast;
 pub(crate) mod grants;
+mod history;
 pub(crate) mod host_paths;
 pub(crate) mod lifecycle;
 pub(crate) mod owners;

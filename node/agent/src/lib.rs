@@ -13,6 +13,7 @@ pub mod host;
 pub mod images;
 mod jobs;
 pub mod kubernetes;
+mod monitoring;
 mod network;
 mod objects;
 pub mod peer;

@@ -9,6 +9,7 @@ mod attachments;
 mod blocked;
 mod cache;
 mod catch_all;
+pub(crate) mod certificates;
 mod commands;
 mod directory;
 mod floating;
@@ -34,6 +35,7 @@ use gossip_core::object::Blob;
 use gossip_core::overlay::{Ipv4Net, NETWORKS_MAX, OverlayCard, OverlayReport};
 use gossip_core::sign::Key;
 use runtime::net::overlay::{Status, public_key};
+use starling_core::problems::{Code, Condition};
 use tokio::time::Instant;
 
 pub(crate) use self::ports::{check_conflicts, check_entrances};
@@ -70,8 +72,12 @@ impl NetworkManager {
         Self { agent: agent.clone(), hub: hub.into() }
     }
 
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.hub.warnings()
+    /// What is wrong with this host's part of the network.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let (name, seen) = (&self.agent.facts.name, locked(&self.hub.seen));
+        let bridge = self.agent.runtime.network_warnings();
+        let bridge = bridge.into_iter().map(|warning| fault(name, warning));
+        bridge.chain(seen.faults.clone()).chain(seen.acme_failures.clone()).collect()
     }
 
     /// The first of these ingress ports that another program of this host has, as of now.
@@ -83,7 +89,7 @@ impl NetworkManager {
         let Some(Ok(status)) = &locked(&self.hub.seen).status else { return Ok(None) };
         Ok(ports
             .iter()
-            .find(|port| status.closed.contains(&(plan::protocol(port.udp), port.published)))
+            .find(|port| status.closed.contains_key(&(plan::protocol(port.udp), port.published)))
             .copied())
     }
 }
@@ -124,8 +130,9 @@ struct Seen {
     /// Set while this host's processes can reach the cluster network.
     name_server: Option<Ipv4Addr>,
     has_services: bool,
+    faults: Vec<Condition>,
     /// Why certificates are missing.
-    acme_warnings: Vec<String>,
+    acme_failures: Vec<Condition>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -180,18 +187,18 @@ impl Hub {
     pub(crate) fn has_services(&self) -> bool {
         locked(&self.seen).has_services
     }
+}
 
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let seen = locked(&self.seen);
-        let own = match &seen.status {
-            Some(Ok(status)) => status.warnings.clone(),
-            Some(Err(why)) => vec![format!(
-                "tasks on this node cannot reach services or other nodes' containers: {why}"
-            )],
-            None => Vec::new(),
-        };
-        [own, seen.acme_warnings.clone()].concat()
-    }
+fn fault(node: &str, warning: String) -> Condition {
+    Condition::of_warning(Code::NetworkFault, node, warning, "run `starling doctor` on that node")
+}
+
+fn faults(node: &str, status: &Status) -> impl Iterator<Item = Condition> {
+    let taken = status.closed.iter().map(|((protocol, port), warning)| {
+        let hint = "stop the program that has the port, or publish another port";
+        Condition::of_warning(Code::PortTaken, &format!("{port}/{protocol}"), warning.clone(), hint)
+    });
+    status.warnings.iter().map(move |warning| fault(node, warning.clone())).chain(taken)
 }
 
 pub(crate) fn routes() -> Router<NetworkManager> {
@@ -291,12 +298,25 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         manager.agent.store.report_overlay(report).await?;
     }
     hub.resolvers.refresh(&manager.agent.facts.data, name_server);
-    let before = hub.warnings();
+    let node = &manager.agent.facts.name;
+    let faults: Vec<_> = match &status {
+        Some(Ok(status)) => {
+            faults(node, status).chain(updater.blocked.update(manager, directory, status)).collect()
+        }
+        Some(Err(why)) => {
+            let what = "tasks on this node cannot reach services or other nodes' containers";
+            vec![fault(node, format!("{what}: {why}"))]
+        }
+        None => Vec::new(),
+    };
     {
         let mut seen = locked(&hub.seen);
+        let is_new = |warning: &&str| seen.faults.iter().all(|old| old.warning() != Some(warning));
+        let new = faults.iter().filter_map(Condition::warning).filter(is_new);
+        new.for_each(|warning| tracing::warn!("{warning}"));
         (seen.status, seen.name_server, seen.has_services) = (status, name_server, has_services);
+        seen.faults = faults;
     }
-    hub.warnings().iter().filter(|it| !before.contains(it)).for_each(|it| tracing::warn!("{it}"));
     (updater.finished, updater.cache) = (number, Some(cache));
     Ok(())
 }
@@ -334,8 +354,6 @@ async fn apply(
     let (plan, name_server) =
         (plan::of(manager, directory, &mut updater.certificates), config.node_address());
     let (mut status, is_routed) = manager.agent.runtime.apply_overlay(config, plan).await?;
-    let blocked = updater.blocked.update(manager, directory, &status);
-    status.warnings.extend(blocked);
     status.warnings.extend(directory.floating.warnings(&status));
     let overlapping = host_networks(&status).find(|network| !range.can_exclude(network));
     status.warnings.extend(overlapping.map(|network| {

@@ -14,8 +14,10 @@ pub(crate) mod tmpfs_volumes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use gossip_core::slot::Generation;
+use starling_core::ledger::AllocationId;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::{OnceCell, broadcast, mpsc};
 
 use crate::access::Principal;
 use crate::agent::Agent;
@@ -36,7 +38,14 @@ pub(crate) struct Launcher {
     executors: Arc<OnceCell<SocketAddr>>,
     /// There is at most one for each namespace and kind of access.
     listeners: mpsc::UnboundedSender<Listener>,
+    started: broadcast::Sender<Started>,
 }
+
+/// A task that has started, with its allocation and its version.
+pub(crate) type Started = (runtime::TaskId, AllocationId, Generation);
+
+/// How far a subscriber to starts may fall behind.
+const STARTS_BEHIND: usize = 1024;
 
 impl Launcher {
     pub(crate) fn new(
@@ -54,7 +63,13 @@ impl Launcher {
             task_sockets: Arc::default(),
             executors: Arc::default(),
             listeners,
+            started: broadcast::Sender::new(STARTS_BEHIND),
         }
+    }
+
+    /// Yields the tasks that start from now on.
+    pub(crate) fn follow_starts(&self) -> broadcast::Receiver<Started> {
+        self.started.subscribe()
     }
 
     pub(crate) fn executor_address(&self) -> Option<SocketAddr> {

@@ -6,6 +6,7 @@ use gossip_core::slot::Generation;
 use gossip_core::spec::{JobKind, JobSpec, Program};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use starling_core::policy::rollback::restored;
 use starling_core::view::{JobState, JobView};
 
 use crate::job::Outside;
@@ -80,6 +81,12 @@ pub enum JobAction {
     Pause,
     Resume,
     Rollback,
+}
+
+/// The update that returns a service to `earlier`, with its current number of replicas.
+pub fn rollback_to(detail: &JobDetail, earlier: &JobSpec) -> Result<Change, Complaint> {
+    let before = Some(restored(earlier, &spec_of(detail)?.0));
+    JobAction::Rollback.change(&JobDetail { before, ..detail.clone() })
 }
 
 impl JobAction {

@@ -184,6 +184,12 @@ pub struct ApplyRequest {
     /// The text of a job file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
+    /// The variables of a Compose `file`, as in `.env`.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub variables: std::collections::BTreeMap<String, String>,
+    /// The project name of a Compose `file`. It overrides `name:`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     #[serde(default, skip_serializing_if = "Prerequisites::is_empty")]
     pub prerequisites: Prerequisites,
     /// Without it, a batch job that has ended or still runs is left as it is.

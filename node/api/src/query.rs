@@ -53,7 +53,7 @@ pub struct RemoveQuery {
     pub wait_s: u64,
 }
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 pub struct LogQuery {
     #[serde(default)]
     pub follow: bool,
@@ -62,6 +62,22 @@ pub struct LogQuery {
     pub label: String,
     #[serde(default)]
     pub attached: bool,
+    /// Only output from this time on, in Unix milliseconds.
+    pub since: Option<u64>,
+    /// Only output before this time.
+    pub until: Option<u64>,
+    /// Only the output of each task's start before the current one.
+    #[serde(default)]
+    pub previous: bool,
+    /// Only the output of the last start. Members use this.
+    #[serde(default)]
+    pub last: bool,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub struct RollbackQuery {
+    /// A version from the job's history. The default is the previous one.
+    pub to: Option<u64>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]

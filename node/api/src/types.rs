@@ -4,6 +4,8 @@
 //! meaning. Lists are `Listing`s from the core's views; what fails answers
 //! with one `Failure`, whatever the route.
 
+pub mod monitoring;
+
 use std::collections::BTreeMap;
 
 use gossip_core::grant::Role;
@@ -17,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use starling_core::fetch::Fetching;
+use starling_core::problems::Problem;
 use starling_core::verdicts::Judged;
 use starling_core::view::{Freshness, JobView, Opinion, TaskView};
 
@@ -133,6 +136,10 @@ pub struct Status {
     pub tasks_running: u32,
     /// What this host cannot do, each in a sentence.
     pub warnings: Vec<String>,
+    /// What is wrong in the cluster, as `GET /v1/problems` lists it. Released agents omit it.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<Map<String, Value>>>")]
+    pub problems: Option<Vec<Problem>>,
     /// What ended its membership.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<RemovedBy>,
@@ -187,6 +194,22 @@ pub struct JobDetail {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Map<String, Value>>")]
     pub before: Option<JobSpec>,
+}
+
+/// One entry of `GET /v1/jobs/{job}/history`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct JobVersion {
+    /// What `rollback?to=` takes.
+    pub version: u64,
+    pub current: bool,
+    /// The node that accepted the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The image, or the command of a process.
+    pub runs: String,
+    pub replicas: u32,
+    /// The fields that differ from the previous entry.
+    pub changes: Vec<String>,
 }
 
 /// `GET /v1/jobs/{job}/why`.

@@ -427,6 +427,8 @@ pub struct Launch {
     pub is_batch: bool,
     /// How often it was started before under this claim.
     pub restarts: u32,
+    /// How many starts in a row have failed before this one.
+    pub streak: u32,
     /// Which of this node's GPUs are its own.
     pub gpus: Vec<String>,
     /// When it is killed, whoever lives then, unless that is prolonged.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// Something that happened, as the node that tells it saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Counts the events of one start of one node.
+    /// Counts the events of one node, across its restarts.
     pub number: u64,
     /// By the teller's clock.
     pub at: WallTime,

@@ -18,6 +18,7 @@ mod jobs;
 pub mod leases;
 mod outbox;
 pub mod policy;
+pub mod problems;
 pub mod scheduler;
 pub mod view;
 pub mod worker;

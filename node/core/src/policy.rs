@@ -13,7 +13,7 @@ pub(crate) mod priority;
 pub mod promise;
 pub(crate) mod quota;
 pub(crate) mod replacement;
-pub(crate) mod rollback;
+pub mod rollback;
 pub mod rollout;
 pub(crate) mod standby;
 pub(crate) mod surge;

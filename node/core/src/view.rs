@@ -4,6 +4,7 @@
 //! agent wrote. A view never guesses: what was not heard is said to be so.
 
 mod forecast;
+mod job_problems;
 pub mod mirror_views;
 mod nodes;
 mod opinion;
@@ -40,7 +41,7 @@ use crate::worker::bidding::Bidding;
 
 pub use self::forecast::Question;
 pub use self::opinion::Opinion;
-pub use self::task_state::{EndCause, TaskState};
+pub use self::task_state::{EndCause, LastEnd, TaskState};
 pub use updating::Updating;
 
 /// A list, and how fresh the view behind it is.
@@ -74,6 +75,14 @@ impl NodeView {
 }
 
 impl JobView {
+    /// Its state for people. In JSON, a job whose tasks keep failing stays `pending`.
+    pub fn state_word(&self) -> &'static str {
+        match self.state {
+            JobState::Pending if self.restarting > 0 => "restarting",
+            state => state.as_str(),
+        }
+    }
+
     /// What people call it: no other has that name.
     pub fn reference(&self) -> String {
         reference(&self.namespace, &self.name)
@@ -99,6 +108,9 @@ pub struct JobView {
     pub wanted: u32,
     /// How many run now.
     pub running: u32,
+    /// How many of those pass their checks.
+    #[serde(default)]
+    pub ready: u32,
     /// How many of those are held still.
     #[serde(default)]
     pub paused: u32,
@@ -203,6 +215,9 @@ pub struct TaskView {
     pub since: WallTime,
     /// How often it was started again there.
     pub restarts: u32,
+    /// What caused its latest restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_end: Option<LastEnd>,
     /// The counter of its claim's epoch.
     pub epoch: u64,
     /// The tender of its claim: with the index, names the task on its node.
@@ -334,6 +349,7 @@ impl View<'_> {
             state: JobState::Pending,
             wanted: 0,
             running: 0,
+            ready: 0,
             paused: 0,
             unhealthy: 0,
             restarting: 0,
@@ -388,6 +404,8 @@ impl View<'_> {
             let waits = |claim: &Claim| matches!(claim.state, ClaimState::Waiting { .. });
             let mut claims = self.cluster.state().claims(&slot).filter(mine);
             view.restarting += u32::from(claims.any(|(_, claim)| waits(claim)));
+            let mut claims = self.cluster.state().claims(&slot).filter(mine);
+            view.ready += u32::from(claims.any(|(_, claim)| claim.is_ready()));
             let claims = self.cluster.state().claims(&slot).filter(mine);
             let mut running = claims.filter(|(_, claim)| claim.state == ClaimState::Running);
             let first = running.next();
@@ -414,6 +432,7 @@ impl View<'_> {
         view.node_name = self.cluster.node_name(&node);
         view.since = claim.since;
         view.restarts = claim.restarts;
+        view.last_end = claim.last_restart.as_deref().map(LastEnd::from);
         view.epoch = claim.epoch.counter;
         view.tender = claim.epoch.tender;
         view.health.clone_from(&claim.health);
@@ -462,14 +481,10 @@ impl View<'_> {
     }
 
     fn blank_view(self, spec: &JobSpec, slot: &SlotId) -> TaskView {
-        let label = match spec.groups.as_slice() {
-            [_only] => format!("{}.{}", spec.reference(), slot.index),
-            _ => format!("{}.{}.{}", spec.reference(), slot.group, slot.index),
-        };
         let task = spec.group(&slot.group).and_then(|group| group.tasks.first());
         let command = task.map(|task| task.run.command());
         TaskView {
-            task: label,
+            task: spec.task_name(slot),
             job: slot.job,
             job_name: spec.reference(),
             slot: slot.clone(),
@@ -483,6 +498,7 @@ impl View<'_> {
             exit_code: None,
             since: WallTime(0),
             restarts: 0,
+            last_end: None,
             epoch: 0,
             tender: 0,
             ended: false,

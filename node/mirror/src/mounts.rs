@@ -137,6 +137,11 @@ pub fn is_mounted(store: &Store, id: u64) -> bool {
             .is_ok_and(|found| !found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
 }
 
+/// The block and inode counts of a mounted file system.
+pub fn statistics(store: &Store, id: u64) -> Option<rustix::fs::StatVfs> {
+    rustix::fs::statvfs(store.mount_point(id)).ok().filter(|_| is_mounted(store, id))
+}
+
 pub fn has_mount_point(store: &Store, id: u64) -> bool {
     store.mount_point(id).try_exists().unwrap_or(true)
 }

@@ -7,6 +7,7 @@ mod events;
 mod frameworks;
 mod images;
 mod jobs;
+mod monitoring;
 mod namespaces;
 mod networks;
 mod objects;
@@ -44,6 +45,7 @@ fn routes() -> impl Iterator<Item = Route> {
     let own = vec![Route::get("/v1/openapi.json", openapi).returns::<Value>()];
     [
         cluster::routes(),
+        monitoring::routes(),
         jobs::routes(),
         deploy::routes(),
         projects::routes(),

@@ -7,6 +7,7 @@ pub(crate) mod events;
 pub(crate) mod framework;
 pub(crate) mod invite;
 pub(crate) mod login;
+pub(crate) mod monitoring;
 pub(crate) mod namespace;
 pub(crate) mod network;
 pub(crate) mod node;

@@ -3,7 +3,9 @@
 use clap::Subcommand;
 
 use super::{bundle, image, manual};
-use crate::cli::cluster::{access, events, invite, login, node, objects, quota, volume};
+use crate::cli::cluster::{
+    access, events, invite, login, monitoring, node, objects, quota, volume,
+};
 use crate::cli::host::{backup, down, plan, service, up};
 use crate::cli::job::{deploy, dispatch, ps, run, stop, update, wait};
 use crate::cli::task::{cp, exec, logs, tasks};
@@ -158,7 +160,7 @@ pub(super) enum Command {
     Jobs(ps::JobsArgs),
     /// Show a job's logs
     #[command(after_help = "Examples:\n  starling logs web\n  starling logs -f -n 20 web.2\n  \
-        starling logs -t web | grep error")]
+        starling logs --since 10m -t web | grep error\n  starling logs --previous web")]
     Logs(logs::LogsArgs),
     /// Run a command in a running task
     #[command(
@@ -269,10 +271,26 @@ pub(super) enum Command {
     /// Alias for `image rm`
     #[command(hide = true)]
     Rmi(image::RmArgs),
-    /// Show this host's agent and its cluster
-    #[command(after_help = "Examples:\n  starling status\n  \
-        starling status --json | jq .cluster_free")]
-    Status,
+    /// Show this host's agent, its cluster and their problems
+    #[command(after_help = "Examples:\n  starling status\n  starling status --check -q\n  \
+        starling status --json | jq .problems")]
+    Status {
+        /// Exit with 1 if the cluster has a problem
+        #[arg(long)]
+        check: bool,
+    },
+    /// Send problems to a webhook, ntfy, Slack or Alertmanager
+    #[command(subcommand_required = true, after_help = monitoring::ABOUT_ALERT)]
+    Alert {
+        #[command(subcommand)]
+        command: monitoring::AlertCommand,
+    },
+    /// Forward the output of all tasks to a syslog server
+    #[command(subcommand_required = true, after_help = monitoring::ABOUT_SYSLOG)]
+    Syslog {
+        #[command(subcommand)]
+        command: monitoring::SyslogCommand,
+    },
     /// Explain why a job is not running, node by node
     #[command(after_help = "Examples:\n  starling why train\n  \
         starling why train --json | jq .opinions")]
@@ -297,11 +315,17 @@ pub(super) enum Command {
         starling invite -q | ssh other-host starling join -\n  \
         starling invite --list && starling invite --revoke 3fe0a1c2")]
     Invite(invite::InviteArgs),
-    /// Log in with an operator token for remote access with --peer
+    /// Log in to a cluster with an operator token, and save a context
     #[command(after_help = "Examples:\n  starling login sl1-…\n  \
         ssh first-host starling invite --operator -q | starling login -\n  \
-        starling --peer first-host ps")]
+        starling login --name shop sl1-… && starling --context shop ps")]
     Login(login::LoginArgs),
+    /// Choose the cluster that commands use
+    #[command(subcommand_required = true, after_help = login::context::ABOUT)]
+    Context {
+        #[command(subcommand)]
+        command: login::context::ContextCommand,
+    },
     /// Manage the cluster's nodes
     #[command(
         visible_alias = "nodes",

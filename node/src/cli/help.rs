@@ -26,6 +26,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "status",
             "ui",
             "events",
+            "alert",
+            "syslog",
             "namespace",
             "quota",
             "framework",
@@ -35,6 +37,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "token",
             "invite",
             "login",
+            "context",
             "operator",
             "node",
         ],
@@ -104,7 +107,7 @@ mod tests {
     #[test]
     fn the_top_help_fits_one_screen() {
         let help = command().render_help().to_string();
-        assert!(help.lines().count() <= 76, "{} lines\n{help}", help.lines().count());
+        assert!(help.lines().count() <= 80, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 mod daemon;
 pub(crate) mod doctor;
 pub(crate) mod down;
+mod listeners;
 pub(crate) mod paths;
 pub(crate) mod plan;
 pub(crate) mod service;

@@ -210,7 +210,7 @@ fn first_came(view: &ImageView) -> u64 {
 
 /// A line for each name, as people look for names.
 fn table(items: &[ImageView], now: WallTime) -> Table {
-    let mut table = Table::new(["NAME", "ID", "CAME", "SIZE", "NODES"]);
+    let mut table = Table::new(["NAME", "ID", "AGE", "SIZE", "NODES"]);
     for view in items {
         let nodes: Vec<_> = view.nodes.iter().map(|place| place.name.as_str()).collect();
         let names: Vec<_> = view.names.iter().map(Reference::familiar).collect();

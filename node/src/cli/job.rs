@@ -7,6 +7,7 @@ pub(crate) mod dispatch;
 mod id_file;
 pub(crate) mod inspect;
 pub(crate) mod ps;
+pub(crate) mod readiness;
 pub(crate) mod run;
 pub(crate) mod start;
 pub(crate) mod stop;

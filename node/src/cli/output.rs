@@ -124,7 +124,7 @@ fn partial(view: &Freshness) -> Option<String> {
         return None;
     }
     let mut text =
-        format!("view from {}: {} of {} peers reachable", view.peer, view.heard, view.known);
+        format!("view from {}: {} of {} nodes reachable", view.peer, view.heard, view.known);
     for (name, seconds) in view.silent.iter().take(SILENT_NAMED_MAX) {
         let _infallible = write!(text, ", {name} silent {}", starling_api::times::show(*seconds));
     }
@@ -160,7 +160,7 @@ mod tests {
     fn a_whole_view_needs_no_footer_and_a_partial_one_names_the_silent() {
         assert_eq!(partial(&view(3, 3, &[])), None);
         let text = partial(&view(2, 3, &[("h3", 42)]));
-        assert_eq!(text.as_deref(), Some("view from h1: 2 of 3 peers reachable, h3 silent 42s"));
+        assert_eq!(text.as_deref(), Some("view from h1: 2 of 3 nodes reachable, h3 silent 42s"));
         let many: Vec<_> = (0..7).map(|_| ("h", 1)).collect();
         assert!(partial(&view(1, 8, &many)).expect("partial").ends_with(", 2 more unreachable"));
     }

@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
 
 use crate::cli::errors::Failed;
+use crate::client::contexts;
 use crate::client::remote::Remote;
 
 /// Both directions of one connection.
@@ -30,11 +31,24 @@ pub(crate) enum Door {
     Peer(Arc<Peer>),
 }
 
-/// A peer's door, and the connection to it once there is one.
+/// A remote cluster, and the connection to it once there is one.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    name: String,
-    remote: OnceCell<Remote>,
+    /// `None` is the current one.
+    pub(super) context: Option<String>,
+    /// `None` is any member that answers.
+    pub(super) address: Option<String>,
+    pub(super) remote: OnceCell<Remote>,
+}
+
+impl Peer {
+    async fn connect(&self) -> Result<Remote, Complaint> {
+        let login = contexts::load(self.context.as_deref())?;
+        match &self.address {
+            Some(address) => Remote::connect(&login, address).await,
+            None => Remote::connect_any(&login).await,
+        }
+    }
 }
 
 impl Door {
@@ -42,12 +56,14 @@ impl Door {
     pub(crate) fn unconnected(&self) -> Self {
         match self {
             Door::Unix(_) => self.clone(),
-            Door::Peer(peer) => Self::peer(&peer.name),
+            Door::Peer(peer) => Self::remote(peer.context.as_deref(), peer.address.as_deref()),
         }
     }
-    /// The door of another host's agent.
-    pub(crate) fn peer(name: &str) -> Self {
-        Self::Peer(Arc::new(Peer { name: name.to_owned(), remote: OnceCell::new() }))
+
+    /// Another host's agent, by the login of a context.
+    pub(crate) fn remote(context: Option<&str>, address: Option<&str>) -> Self {
+        let (context, address) = (context.map(str::to_owned), address.map(str::to_owned));
+        Self::Peer(Arc::new(Peer { context, address, remote: OnceCell::new() }))
     }
 
     /// Opens one connection.
@@ -58,7 +74,7 @@ impl Door {
                 Err(error) => Err(unreachable(path, &error).into()),
             },
             Door::Peer(peer) => {
-                let remote = peer.remote.get_or_try_init(|| Remote::connect(&peer.name)).await?;
+                let remote = peer.remote.get_or_try_init(|| peer.connect()).await?;
                 Ok(Box::new(remote.open().await?))
             }
         }

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use gossip_core::grant::Chain;
 use gossip_core::id::{ClusterId, ContentHash};
@@ -28,7 +28,7 @@ pub(crate) struct Login {
     seed: ContentHash,
     /// Why the key may.
     pub(crate) chain: Chain,
-    /// Where operators were let in, as `host:port`.
+    /// Where members take operators, as `host:port`. The one that answered last is first.
     pub(crate) addresses: Vec<String>,
 }
 
@@ -44,37 +44,23 @@ impl Login {
         Key::from_seed(*self.seed.as_bytes())
     }
 
-    /// Where it is kept.
-    pub(crate) fn path() -> Result<PathBuf, Complaint> {
-        let set =
-            |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let config =
-            set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")));
-        config.map(|dir| dir.join("starling/operator.json")).ok_or_else(|| {
-            Complaint::new("no_home", "cannot determine where to store the operator key")
-                .hint("set HOME or XDG_CONFIG_HOME")
-        })
-    }
-
     /// Reads what an earlier login left.
-    pub(crate) fn load() -> Result<Self, Complaint> {
-        let path = Self::path()?;
+    pub(super) fn load(path: &Path) -> Result<Self, Complaint> {
         let failed = |why: String| {
             Complaint::new("not_logged_in", "this user is not logged in to a cluster")
                 .because(format!("{}: {why}", path.display()))
                 .hint("`starling invite --operator` on a member, then `starling login TOKEN` here")
         };
-        let length = fs::metadata(&path).map_err(|e| failed(e.to_string()))?.len();
+        let length = fs::metadata(path).map_err(|e| failed(e.to_string()))?.len();
         if length > FILE_BYTES_MAX {
             return Err(failed(format!("invalid login file ({length} bytes)")));
         }
-        let bytes = fs::read(&path).map_err(|e| failed(e.to_string()))?;
+        let bytes = fs::read(path).map_err(|e| failed(e.to_string()))?;
         serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))
     }
 
     /// Keeps it, whole or not at all.
-    pub(crate) fn save(&self) -> Result<PathBuf, Complaint> {
-        let path = Self::path()?;
+    pub(super) fn save(&self, path: &Path) -> Result<(), Complaint> {
         let failed = |why: std::io::Error| {
             Complaint::new("not_saved", format!("cannot store the key in {}", path.display()))
                 .because(why)
@@ -82,14 +68,13 @@ impl Login {
         let dir = path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(dir).map_err(failed)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(failed)?;
-        let fresh = path.with_extension("new");
+        let fresh = path.with_extension(format!("{}.new", std::process::id()));
         let _left_over = fs::remove_file(&fresh);
         let mut options = fs::OpenOptions::new();
         let mut file =
             options.write(true).create_new(true).mode(0o600).open(&fresh).map_err(failed)?;
         let json = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
         file.write_all(&json).and_then(|()| file.sync_all()).map_err(failed)?;
-        fs::rename(&fresh, &path).map_err(failed)?;
-        Ok(path)
+        fs::rename(&fresh, path).map_err(failed)
     }
 }

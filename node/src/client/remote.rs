@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use gossip_core::grant::{Chain, Role};
 use gossip_core::id::ClusterId;
 use gossip_core::invite::Token;
@@ -18,6 +20,10 @@ use crate::client::login::Login;
 /// How long a peer may take to let an operator in.
 const CONNECT_FOR: Duration = Duration::from_secs(5);
 
+/// The member that answered last is preferred for so long. Then another is tried at each interval.
+const HEAD_START: Duration = Duration::from_millis(500);
+const NEXT_AFTER: Duration = Duration::from_millis(100);
+
 /// Nobody checks it: keys are names here. It must be a valid name all the same.
 const SERVER_NAME: &str = "starling";
 
@@ -27,12 +33,34 @@ pub(crate) struct Remote {
     /// Keeps the socket.
     _endpoint: quinn::Endpoint,
     connection: quinn::Connection,
+    pub(super) address: String,
 }
 
 impl Remote {
-    /// Reaches `peer` with the login that is kept here.
-    pub(crate) async fn connect(peer: &str) -> Result<Self, Complaint> {
-        let login = Login::load()?;
+    /// Tries the known members in their order, each a little after the one before.
+    pub(crate) async fn connect_any(login: &Login) -> Result<Self, Complaint> {
+        let attempts = login.addresses.iter().zip(0_u32..).map(async |(address, turn)| {
+            tokio::time::sleep(HEAD_START * turn.min(1) + NEXT_AFTER * turn).await;
+            Self::connect(login, address).await
+        });
+        let (mut attempts, mut refusal) = (attempts.collect::<FuturesUnordered<_>>(), None);
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(remote) => return Ok(remote),
+                Err(complaint) if complaint.code == "unreachable" => {}
+                Err(complaint) => refusal = refusal.or(Some(complaint)),
+            }
+        }
+        Err(refusal.unwrap_or_else(|| {
+            let tried = starling_api::text::few(login.addresses.clone()).join(", ");
+            unreachable(
+                &format!("cluster {}", login.cluster.short()),
+                format!("no answer from {tried}"),
+            )
+        }))
+    }
+
+    pub(crate) async fn connect(login: &Login, peer: &str) -> Result<Self, Complaint> {
         let hello = Hello {
             version: VERSION,
             cluster: login.cluster,
@@ -150,7 +178,7 @@ async fn talk(
                 .because("it received this operator's identity and grant, but no secret or request")
                 .hint("check the address"));
         }
-        Ok((Remote { _endpoint: endpoint, connection }, reply))
+        Ok((Remote { _endpoint: endpoint, connection, address: peer.to_owned() }, reply))
     })
     .await
     .map_err(late)?

@@ -72,6 +72,11 @@ impl LogReader {
         Ok(self.cursor.as_mut().map_or(Ok(()), Cursor::attach)?)
     }
 
+    /// Makes a follower poll, so that it holds none of the user's few inotify instances.
+    pub fn poll_every(&mut self, interval: std::time::Duration) {
+        self.wake = self.wake.take().map(|_| Wake::every(interval));
+    }
+
     /// Waits until no attached reader needs this log.
     pub async fn wait_until_read(self) {
         while self.cursor.as_ref().is_some_and(Cursor::has_attached_reader) {

@@ -31,7 +31,7 @@ static SPARES: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
 /// Wakes one reader: by a descriptor with its watch, or else by the clock.
 #[derive(Debug)]
-pub(super) struct Wake(Option<(Readable, i32)>);
+pub(super) struct Wake(Option<(Readable, i32)>, Duration);
 
 impl Wake {
     pub(super) fn on(dir: &OwnedFd) -> io::Result<Self> {
@@ -43,16 +43,22 @@ impl Wake {
         let watched = descriptor()
             .and_then(|fd| inotify::add_watch(&fd, path.as_str(), flags).map(|watch| (fd, watch)));
         match watched {
-            Ok((fd, watch)) => Ok(Self(Some((Readable::new(fd)?, watch)))),
-            Err(Errno::MFILE | Errno::NFILE | Errno::NOSPC | Errno::NOSYS) => Ok(Self(None)),
+            Ok((fd, watch)) => Ok(Self(Some((Readable::new(fd)?, watch)), LOOK_AGAIN)),
+            Err(Errno::MFILE | Errno::NFILE | Errno::NOSPC | Errno::NOSYS) => {
+                Ok(Self::every(LOOK_AGAIN))
+            }
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub(super) fn every(interval: Duration) -> Self {
+        Self(None, interval)
     }
 
     /// Waits until something changed, or may have.
     pub(super) async fn wait(&self) -> io::Result<()> {
         let Some((fd, _)) = &self.0 else {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(self.1).await;
             return Ok(());
         };
         let mut ready = fd.ready().await?;

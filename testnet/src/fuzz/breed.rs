@@ -74,6 +74,7 @@ pub(super) fn records() -> Vec<Record> {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),
@@ -114,6 +115,7 @@ pub(super) fn whole_log() -> Vec<Record> {
 fn advert(log: LogId) -> Advert {
     let (free, wall) = (Resources::new(1000, 1 << 30), WallTime(1));
     let details = Some(Box::new(Details {
+        problems: None,
         platform: Some("linux/riscv64".to_owned()),
         pools: "port".parse().into_iter().map(|name| (name, 5)).collect(),
         disk: Some(Disk { free: 1, all: 2 }),

@@ -159,7 +159,8 @@ impl Constraint {
         if is_it == self.is {
             return None;
         }
-        let has = has.map_or("has no such label".to_owned(), |has| format!("has {has:?} there"));
+        let has =
+            has.map_or("has no such label".to_owned(), |has| format!("has the value {has:?}"));
         Some(format!("the job asks for {self}, and this node {has}"))
     }
 

@@ -517,6 +517,14 @@ impl JobSpec {
         reference(&self.namespace, &self.name)
     }
 
+    /// `JOB.INDEX`, or `JOB.GROUP.INDEX` if the job has several groups.
+    pub fn task_name(&self, slot: &SlotId) -> String {
+        match self.groups.as_slice() {
+            [_only] => format!("{}.{}", self.reference(), slot.index),
+            _ => format!("{}.{}.{}", self.reference(), slot.group, slot.index),
+        }
+    }
+
     /// Whether it is one task that is to be done some number of times.
     pub fn is_array(&self) -> bool {
         self.kind == JobKind::Batch && self.groups.len() == 1

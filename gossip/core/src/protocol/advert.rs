@@ -71,6 +71,10 @@ pub struct Details {
     /// in percent; only where that is much.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pressure: Option<u8>,
+    /// A digest of the problems that only this host can see, while it has some. Members fetch
+    /// them when it changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<u64>,
 }
 
 /// A file system, in bytes.

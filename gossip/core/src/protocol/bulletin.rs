@@ -146,6 +146,7 @@ mod tests {
         let ids = (0..1000_u32).map(|nth| ContentHash::of(&nth.to_be_bytes())).collect();
         let mut said = bulletin(&key, u64::MAX, u64::MAX);
         said.advert.details = Some(Box::new(Details {
+            problems: Some(u64::MAX),
             platform: Some("linux/loongarch64".to_owned()),
             pools: (0..POOLS_MAX).map(pool).collect(),
             disk: Some(Disk { free: u64::MAX, all: u64::MAX }),

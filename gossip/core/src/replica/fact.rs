@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::task_end::TaskEnd;
+pub use self::task_end::{HINT, LastRestart, TaskEnd};
 use crate::codec::{self, CodecError, blob};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::health::{Concern, Health, HealthState};
@@ -210,6 +210,9 @@ pub struct Claim {
     /// The number of its address in its node's block of the cluster network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<u16>,
+    /// Why its task was last restarted. Released agents do not state it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_restart: Option<Box<LastRestart>>,
 }
 
 /// How far a claimed slot is.
@@ -403,7 +406,7 @@ pub const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The most claims that an opening carries: with names of every length they stay below
 /// [`RECORD_BYTES_MAX`], with room for a few hundred bytes of reason each. A node that holds
 /// more and put all into its opening could never open a log again.
-pub const OPEN_CLAIMS_MAX: usize = 1000;
+pub const OPEN_CLAIMS_MAX: usize = 750;
 
 impl Record {
     /// As stored, hashed and sent.

@@ -72,6 +72,12 @@ pub enum Kind {
     Backup,
     /// How the last backups ended.
     BackupStatus,
+    /// The encrypted URL and the format of an alert receiver.
+    Alert,
+    /// The alerts that are firing, and those that wait for delivery.
+    AlertState,
+    /// The syslog server that receives the output of tasks.
+    Syslog,
 }
 
 impl Kind {
@@ -98,12 +104,23 @@ impl Kind {
             Self::Mirror => "mirror",
             Self::Backup => "backup",
             Self::BackupStatus => "backup-status",
+            Self::Alert => "alert",
+            Self::AlertState => "alert-state",
+            Self::Syslog => "syslog",
         }
     }
 
     /// Whether the data of its bodies is ciphertext.
     pub fn is_encrypted(self) -> bool {
-        matches!(self, Self::Secret | Self::Registry | Self::Acme | Self::Retained | Self::Backup)
+        matches!(
+            self,
+            Self::Secret
+                | Self::Registry
+                | Self::Acme
+                | Self::Retained
+                | Self::Backup
+                | Self::Alert
+        )
     }
 }
 

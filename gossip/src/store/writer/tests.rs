@@ -117,6 +117,7 @@ fn claim(index: u32) -> Claim {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),
@@ -201,7 +202,7 @@ fn an_opening_and_all_its_claims_are_one_commit() {
     let mut entries = vec![Entry::Fact(Record::Open { card, holdings: first.to_vec() })];
     entries.extend(rest.iter().cloned().map(Record::Claim).map(Entry::Fact));
     let opened = bench.commit(2, entries);
-    assert_eq!(opened.appends, [(2, Ok(11_001))]);
+    assert_eq!(opened.appends, [(2, Ok(11_251))]);
     assert!(opened.fresh.len() > 1, "more than one batch");
     let mut told = Vec::new();
     for (_, update) in opened.updates {
@@ -217,5 +218,5 @@ fn an_opening_and_all_its_claims_are_one_commit() {
         assert_eq!((batch.first, batch.verify(&bench.author.cluster)), (next, Ok(())));
         next = batch.end();
     }
-    assert_eq!(next, 11_001);
+    assert_eq!(next, 11_251);
 }

@@ -1,11 +1,17 @@
-//! The agent's feed of events.
+//! The agent's feed of events. The recent ones survive a restart.
+
+mod file;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use starling_core::event::{Event, What};
 use tokio::sync::broadcast;
+use tokio_util::sync::CancellationToken;
 
+use self::file::EventFile;
 use crate::host::clock::wall_now;
 
 /// How many past events are kept for those who come later.
@@ -13,6 +19,9 @@ const EVENTS_KEPT: usize = 4096;
 
 /// How far behind a follower of events may fall before it misses some.
 const EVENTS_BEHIND: usize = 4096;
+
+/// The least time between two writes, and so the most that a power cut loses.
+const WRITE_EVERY: Duration = Duration::from_secs(1);
 
 /// Past events, and those to come.
 #[derive(Clone, Debug)]
@@ -24,13 +33,46 @@ struct EventLog {
     past: VecDeque<Arc<Event>>,
     counts: BTreeMap<&'static str, u64>,
     live: broadcast::Sender<Arc<Event>>,
+    /// Until `persist` takes it.
+    file: Option<EventFile>,
 }
 
 impl Events {
-    pub(crate) fn new() -> Self {
+    /// Continues with the events that are stored in a data directory.
+    pub(crate) fn open(data: &Path) -> Self {
         let (live, _) = broadcast::channel(EVENTS_BEHIND);
-        let (past, counts) = (VecDeque::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(EventLog { next: 1, past, counts, live })))
+        let (file, past) = EventFile::open(data);
+        let (next, counts) = (file.last_number() + 1, BTreeMap::new());
+        Self(Arc::new(Mutex::new(EventLog { next, past, counts, live, file: Some(file) })))
+    }
+
+    /// Stores new events until the agent stops. Those that a full disk refuses are stored later.
+    pub(crate) async fn persist(self, stop: CancellationToken) {
+        let Some(mut file) = self.0.lock().unwrap_or_else(PoisonError::into_inner).file.take()
+        else {
+            return;
+        };
+        loop {
+            let is_last = stop.is_cancelled();
+            let (past, mut live) = self.follow();
+            let written = tokio::task::spawn_blocking(move || {
+                let result = file.append(&past);
+                (file, result)
+            });
+            let Ok((same, result)) = written.await else { return };
+            file = same;
+            if is_last {
+                return;
+            }
+            let more = async {
+                tokio::time::sleep(WRITE_EVERY).await;
+                match result {
+                    Ok(()) => _ = live.recv().await,
+                    Err(error) => tracing::debug!(%error, "cannot store the events"),
+                }
+            };
+            stop.run_until_cancelled(more).await;
+        }
     }
 
     /// Tells everybody.

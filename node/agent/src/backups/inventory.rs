@@ -47,8 +47,15 @@ const SYSTEM: [&str; 3] = ["/etc", "/lib", "/usr"];
 /// `None` for the kinds that a restore derives or cannot use.
 pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
     let kind = Kind::deserialize(StrDeserializer::<Error>::new(&name.kind)).ok()?;
-    (![Kind::Mirror, Kind::Backup, Kind::BackupStatus, Kind::Retained, Kind::Framework]
-        .contains(&kind))
+    (![
+        Kind::Mirror,
+        Kind::Backup,
+        Kind::BackupStatus,
+        Kind::AlertState,
+        Kind::Retained,
+        Kind::Framework,
+    ]
+    .contains(&kind))
     .then_some(kind)
 }
 

@@ -1,4 +1,4 @@
-//! When backups are due, how the last one ended, and what `status` says about that.
+//! When backups are due, how the last one ended, and which problems follow.
 
 use std::time::Duration;
 
@@ -9,8 +9,10 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use starling_api::times::timestamp;
+use starling_api::volumes::backups::BackupStatus;
 use starling_core::Core;
 use starling_core::effect::Ack;
+use starling_core::problems::{Code, Condition};
 
 use super::operation::Progress;
 use super::{Backups, Configured};
@@ -81,26 +83,38 @@ pub(super) fn coordinator(core: &Core) -> NodeId {
         .unwrap_or(core.me())
 }
 
-pub(crate) fn warnings(core: &Core, now: WallTime) -> Vec<String> {
-    let Some(status) = Status::of(core) else { return Vec::new() };
-    let last = status.last_complete.map_or_else(
+pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {
+    let Some(status) = Status::of(core) else { return BackupStatus::default() };
+    let stalled = status.running.filter(|node| core.is_lost(node) || core.state().is_out(node));
+    let unreachable = |node| format!("has not ended, and {} is unreachable", core.node_name(&node));
+    BackupStatus {
+        configured: true,
+        next: status.due(now),
+        running: status.running.filter(|_| stalled.is_none()).map(|node| core.node_name(&node)),
+        last_complete: status.last_complete.map(|time| time.0),
+        problem: stalled
+            .map(unreachable)
+            .or(status.problem)
+            .map(|why| format!("the last backup {why}")),
+        schedule: status.schedule,
+    }
+}
+
+pub(crate) fn conditions(core: &Core, now: WallTime) -> Vec<Condition> {
+    let BackupStatus { last_complete, next, problem, .. } = report(core, now);
+    let last = last_complete.map_or_else(
         || "there is no complete one".to_owned(),
-        |time| format!("the last complete one is from {}", timestamp(time)),
+        |time| format!("the last complete one is from {}", timestamp(WallTime(time))),
     );
-    let stalled = status
-        .running
-        .filter(|node| core.is_lost(node) || core.state().is_out(node))
-        .map(|node| format!("has not ended, and {} is unreachable", core.node_name(&node)));
-    let overdue = status
-        .due(now)
-        .filter(|due| now.0 > due + OVERDUE_AFTER_MS)
-        .map(|due| format!("a backup is overdue since {}", timestamp(WallTime(due))));
-    let problem = stalled.or(status.problem).map(|problem| format!("the last backup {problem}"));
-    problem
-        .into_iter()
-        .chain(overdue)
-        .map(|text| format!("{text}; {last}; `starling backup run` tries again"))
-        .collect()
+    let of = |code, what: String| {
+        let (cause, hint) = (format!("{what}; {last}"), "`starling backup run` tries again");
+        Condition::new(code, "backups", cause.clone(), hint)
+            .with_warning(format!("{cause}; {hint}"))
+    };
+    let late = next.filter(|due| now.0 > due + OVERDUE_AFTER_MS).map(WallTime).map(|due| {
+        of(Code::BackupLate, format!("a backup is overdue since {}", timestamp(due))).since(due)
+    });
+    problem.map(|problem| of(Code::BackupFailed, problem)).into_iter().chain(late).collect()
 }
 
 pub(super) async fn stage(

@@ -373,7 +373,9 @@ impl Running {
                     }
                 }
                 Effect::Publish { free, capacity, running, bidding } => {
-                    let details = self.core.details().into();
+                    let problems = self.parts.problems.digest();
+                    let details =
+                        gossip_core::advert::Details { problems, ..self.core.details() }.into();
                     self.gossip.try_publish(Say { free, capacity, running, bidding, details });
                 }
                 Effect::Launch(launch) => {

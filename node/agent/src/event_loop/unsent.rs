@@ -86,6 +86,7 @@ pub(crate) mod tests {
             health: None,
             on_trial: false,
             ailing: None,
+            last_restart: None,
             address: None,
             readiness: None,
             items: Default::default(),

@@ -13,6 +13,7 @@ use crate::images::download::Shares;
 use crate::images::{self, ImageManager};
 use crate::jobs::JobManager;
 use crate::kubernetes::{self, Kubernetes};
+use crate::monitoring::{Alerts, Problems, Syslog};
 use crate::network::{self, NetworkManager};
 use crate::objects::{self, Objects};
 use crate::projects::Projects;
@@ -50,6 +51,9 @@ pub(super) fn build(
         &jobs,
         (&kubernetes, &containers),
     );
+    let syslog = Syslog::new(&agent, &launcher);
+    let problems = Problems::new(&agent, &flaws, &volumes, &network, &syslog);
+    let alerts = Alerts::new(&agent, &problems);
     (
         Parts {
             agent,
@@ -65,6 +69,9 @@ pub(super) fn build(
             projects,
             objects,
             backups,
+            problems,
+            alerts,
+            syslog,
         },
         effects,
         listeners,
@@ -74,6 +81,12 @@ pub(super) fn build(
 pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
     let tracker = &parts.agent.tasks;
     tracker.spawn(super::settling::settle(parts.agent.clone()));
+    tracker.spawn(parts.agent.events.clone().persist(parts.agent.stop.clone()));
+    tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(parts.problems.clone().run()));
+    tracker.spawn(
+        parts.agent.stop.clone().run_until_cancelled_owned(Box::pin(parts.alerts.clone().run())),
+    );
+    tracker.spawn(parts.syslog.clone().run());
     objects::start(&parts.agent);
     tracker.spawn(images::keep(parts.images.clone()));
     tracker.spawn(images::standby::run(parts.images.clone()));

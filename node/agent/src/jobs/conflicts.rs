@@ -16,6 +16,7 @@ use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::Side;
 use starling_core::Core;
+use starling_core::problems::{Code, Condition};
 use starling_core::view::Listing;
 
 use super::JobManager;
@@ -39,7 +40,7 @@ impl JobManager {
 }
 
 /// The jobs of which something has to be settled.
-pub(crate) fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
     let live = core.state().jobs().filter(|(_, intent)| intent.is_live());
     live.filter(|(_, intent)| intent.latest().count() > 1)
 }
@@ -77,7 +78,8 @@ fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {
 
 /// Concurrent versions of these kinds are merged or equivalent, so nobody has to choose one.
 fn needs_decision(object: &Object) -> bool {
-    let automatic = [Kind::Framework, Kind::Retained, Kind::Project].map(Kind::as_str);
+    let automatic =
+        [Kind::Framework, Kind::Retained, Kind::Project, Kind::AlertState].map(Kind::as_str);
     object.has_conflict() && object.heads().any(|(_, it)| !automatic.contains(&&*it.object.kind))
 }
 
@@ -106,12 +108,15 @@ fn object_sides(core: &Core) -> Vec<Side> {
     sides
 }
 
-/// The warning of `status` while there are such versions.
-pub(crate) fn conflict_warning(reader: Reader<'_>) -> Option<String> {
-    let warning =
-        "secrets, configs or other objects have conflicting changes; see `starling conflicts`";
-    (reader.core.state().objects().any(needs_decision) || !namesakes(reader).is_empty())
-        .then(|| warning.to_owned())
+pub(crate) fn conditions(reader: Reader<'_>) -> impl Iterator<Item = Condition> {
+    let jobs = Some(unsettled(reader.core).count()).filter(|count| *count > 0);
+    let objects =
+        reader.core.state().objects().any(needs_decision) || !namesakes(reader).is_empty();
+    let objects = objects.then(|| "secrets, configs or other objects".to_owned());
+    jobs.map(|count| format!("{count} jobs")).into_iter().chain(objects).map(|what| {
+        let warning = format!("{what} have conflicting changes; see `starling conflicts`");
+        Condition::of_warning(Code::Conflict, "cluster", warning, "")
+    })
 }
 
 /// The containers, pods and services that were created concurrently with one name.

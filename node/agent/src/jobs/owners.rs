@@ -79,7 +79,7 @@ impl JobManager {
     }
 }
 
-/// Removes a job. Its document goes too, unless that has another job.
+/// Removes a job, and the finished runs of a schedule. Its document goes too, unless that has another job.
 pub(super) fn removal(reader: Reader<'_>, job: JobId) -> Result<Commit, ServiceError> {
     let (state, mut commit) = (reader.core.state(), Commit::default());
     let spec = state.spec_of(&job).map(|(_, spec)| spec).filter(|spec| spec.run_of.is_none());
@@ -90,6 +90,11 @@ pub(super) fn removal(reader: Reader<'_>, job: JobId) -> Result<Commit, ServiceE
             .all(|other| other.last == job || other.spec.run_of.is_some())
     {
         stage_deletion(reader, owner, &mut commit)?;
+    }
+    if spec.is_some_and(|spec| spec.schedule.is_some()) {
+        let runs = state.lineage(&job).into_iter().flat_map(|job| reader.core.runs_of(&job));
+        runs.filter(|run| reader.core.is_over(run))
+            .for_each(|run| commit.edit(JobEdit::Remove(run)));
     }
     stage_removal(state, job, &mut commit);
     Ok(commit)

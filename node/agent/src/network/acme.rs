@@ -6,31 +6,31 @@
 //! made twice only issues two valid certificates.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_core::container::Tls;
+use gossip_core::container::{Route, Tls};
 use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::OverlaySettings;
 use gossip_core::rendezvous;
+use gossip_core::spec::JobSpec;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use instant_acme::{
     Account, AccountBuilder, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier,
     NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use starling_api::text::chain;
 use starling_core::Core;
+use starling_core::problems::{Code, Condition};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::{container, stored};
 use super::{NetworkManager, locked};
 use crate::error::Gone;
 use crate::host::clock::wall_now;
+use crate::host::tls::{self, Validity};
 use crate::objects::StoredValue;
 use crate::objects::write::store_managed;
 
@@ -80,7 +80,15 @@ pub(super) fn account_object(settings: &OverlaySettings) -> ObjectName {
     )
 }
 
-pub(super) fn certificate_object(host: &str) -> ObjectName {
+/// The object that holds the certificate of a route.
+pub(super) fn certificate_of(route: &Route, namespace: &str) -> Option<ObjectName> {
+    Some(match route.tls.as_ref()? {
+        Tls::Acme => certificate_object(&route.host),
+        Tls::Secret(name) => ObjectName::new(Kind::Secret, namespace, name),
+    })
+}
+
+fn certificate_object(host: &str) -> ObjectName {
     ObjectName::new(Kind::Acme, "certificate", host)
 }
 
@@ -91,15 +99,23 @@ struct Attempts {
     failure: Option<String>,
 }
 
+/// The routes of all services and running containers.
+pub(super) fn routes(core: &Core) -> impl Iterator<Item = (&JobSpec, &Route)> {
+    let state = core.state();
+    let batches = state
+        .all_claims()
+        .filter(|(_, claim)| claim.address.is_some())
+        .filter_map(|(_, claim)| state.spec(&claim.generation.spec));
+    state.services().map(|(_, spec)| spec).chain(batches).flat_map(|spec| {
+        let routes = container(spec).into_iter().flat_map(|own| &own.networking.routes);
+        routes.map(move |route| (spec, route))
+    })
+}
+
 /// Each host name with this node's rank for it and its stored certificate.
 fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
     let (state, mut all) = (core.state(), BTreeMap::new());
-    let batches = state
-        .all_claims()
-        .filter(|(_, it)| it.address.is_some())
-        .filter_map(|(_, it)| state.spec(&it.generation.spec));
-    let specs = state.services().map(|(_, spec)| spec).chain(batches);
-    for route in specs.filter_map(container).flat_map(|it| &it.networking.routes) {
+    for (_, route) in routes(core) {
         if route.tls == Some(Tls::Acme) && !all.contains_key(&route.host) {
             let alive =
                 state.nodes().filter(|(node, card)| card.overlay.is_some() && !core.is_lost(node));
@@ -142,8 +158,15 @@ pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
                 attempts.pause = (attempts.pause * RETRY_FACTOR).min(RETRY_MAX);
             }
         }
-        locked(&manager.hub.seen).acme_warnings =
-            due.values().filter_map(|it| it.failure.clone()).collect();
+        let failure = |(host, attempts): (&String, &Attempts)| {
+            let hint = "check that the name leads to the HTTP port of a node; it is tried again";
+            let warning = attempts.failure.clone()?;
+            Some(
+                Condition::new(Code::CertificateMissing, host, warning.clone(), hint)
+                    .with_warning(warning),
+            )
+        };
+        locked(&manager.hub.seen).acme_failures = due.iter().filter_map(failure).collect();
         settings_before = Some(settings);
         sleep(CHECK_EVERY).await;
         if is_idle {
@@ -163,19 +186,8 @@ fn is_due(manager: &NetworkManager, stored: &StoredValue, settings: &OverlaySett
 }
 
 fn client(settings: &OverlaySettings) -> Result<AccountBuilder, Failure> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    for certificate in
-        CertificateDer::pem_slice_iter(settings.acme_ca.as_deref().unwrap_or_default().as_bytes())
-    {
-        roots.add(certificate?)?;
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?;
-    let tls = tls.with_root_certificates(roots).with_no_client_auth();
     let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
+        .with_tls_config(tls::client_config(settings.acme_ca.as_deref())?)
         .https_only()
         .enable_http1()
         .build();
@@ -267,9 +279,7 @@ async fn order(
     request.distinguished_name = rcgen::DistinguishedName::new();
     order.finalize_csr(request.serialize_request(&key)?.der()).await?;
     let chain = order.poll_certificate(&RetryPolicy::default()).await?;
-    let leaf = CertificateDer::from_pem_slice(chain.as_bytes())?;
-    let validity = x509_parser::parse_x509_certificate(&leaf)?.1.validity().clone();
-    let (from, until) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let Validity { from, until } = Validity::of(&chain).ok_or("the CA sent no certificate")?;
     let certificate = Certificate {
         directory: settings.acme_directory.clone(),
         renew_at: until - (until - from) / 3,

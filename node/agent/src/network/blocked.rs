@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use runtime::net::overlay::Status;
+use starling_core::problems::{Code, Condition};
 use tokio::time::Instant;
 
 use super::NetworkManager;
@@ -18,13 +19,13 @@ const REPORTED_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct Blocked(BTreeMap<NodeId, Instant>);
 
 impl Blocked {
-    /// Returns a warning for each member that has been blocked for a while.
+    /// Returns a condition for each member that has been blocked for a while.
     pub(super) fn update(
         &mut self,
         manager: &NetworkManager,
         directory: &Directory,
         status: &Status,
-    ) -> Vec<String> {
+    ) -> Vec<Condition> {
         let (before, connected) = (std::mem::take(&mut self.0), manager.agent.gossip.peers());
         let mut warnings = Vec::new();
         for peer in &directory.peers {
@@ -38,7 +39,13 @@ impl Blocked {
             let since = before.get(&peer.id).copied().unwrap_or_else(Instant::now);
             self.0.insert(peer.id, since);
             warnings.extend((since.elapsed() >= REPORTED_AFTER).then(|| {
-                format!("containers cannot reach those of node {}, because the tunnel gets no reply; fix: allow UDP port {} to that node, and {} to this one", peer.name, peer.port, status.port)
+                let (own, name) = (&manager.agent.facts.name, &peer.name);
+                let warning = format!(
+                    "containers cannot reach those of node {name}, because the tunnel gets no \
+                     reply; fix: allow UDP port {} to {name}, and {} to {own}",
+                    peer.port, status.port
+                );
+                Condition::of_warning(Code::TunnelDown, own, warning, "")
             }));
         }
         warnings

@@ -195,7 +195,12 @@ impl NetworkManager {
             name_server: seen.name_server,
             unavailable: self.hub.obstacle.clone(),
             peers,
-            warnings: self.hub.warnings(),
+            warnings: seen
+                .faults
+                .iter()
+                .chain(&seen.acme_failures)
+                .filter_map(|fault| fault.warning().map(str::to_owned))
+                .collect(),
         })
     }
 

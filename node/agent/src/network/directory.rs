@@ -12,7 +12,7 @@ use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
-use gossip_core::object::{Kind, ObjectName};
+use gossip_core::object::ObjectName;
 use gossip_core::overlay::{BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings};
 use gossip_core::spec::{JobSpec, reference};
 use runtime::net::Subnet;
@@ -353,10 +353,7 @@ impl Entry {
             let first = || (self.namespace.clone(), BTreeSet::new());
             let (owner, paths) = taken.hosts.entry(route.host.clone()).or_insert_with(first);
             if (*owner == self.namespace || route.host == "*") && paths.insert(route.path.clone()) {
-                let certificate = route.tls.as_ref().map(|tls| match tls {
-                    Tls::Acme => acme::certificate_object(&route.host),
-                    Tls::Secret(name) => ObjectName::new(Kind::Secret, &self.namespace, name),
-                });
+                let certificate = acme::certificate_of(route, &self.namespace);
                 self.routes.push((route.clone(), certificate.and_then(|it| stored(core, &it))));
             }
         }

@@ -12,6 +12,7 @@ use starling_api::objects::{Base64, CreateObject, ObjectView, UpdateObject};
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
 use starling_core::effect::Ack;
+use starling_core::problems::{Code, Condition};
 use starling_core::view::Listing;
 
 use super::references::{not_found, permitted_name};
@@ -170,14 +171,18 @@ impl Objects {
 }
 
 /// The warnings of `status` about services whose secret or config was removed.
-pub(crate) fn missing_warnings(core: &Core, caller: &Principal) -> BTreeSet<String> {
-    let services = core.state().services().filter(|(_, spec)| caller.sees(&spec.namespace));
-    let used = services.flat_map(|(_, spec)| spec.objects().map(move |name| (spec, name)));
-    used.filter(|(_, name)| core.state().version_of(name).is_none())
-        .map(|(spec, name)| {
-            format!("{} uses {name}, which does not exist; create it", spec.reference())
-        })
-        .collect()
+pub(crate) fn missing_objects(core: &Core) -> Vec<Condition> {
+    let mut all = Vec::new();
+    for (job, spec) in core.state().services() {
+        let missing = spec.objects().filter(|name| core.state().version_of(name).is_none());
+        all.extend(BTreeSet::from_iter(missing).into_iter().map(|name| {
+            let service = spec.reference();
+            let warning = format!("{service} uses {name}, which does not exist; create it");
+            Condition::of_warning(Code::ObjectMissing, &service, warning, "")
+                .of_job(*job, &spec.namespace)
+        }));
+    }
+    all
 }
 
 fn view(core: &Core, kind: Kind, object: &Object, usage: &Usage) -> Option<ObjectView> {

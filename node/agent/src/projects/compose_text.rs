@@ -30,8 +30,16 @@ impl ComposeText {
         principal: &Principal,
         from: &mut ApplyRequest,
     ) -> Result<Option<Self>, ServiceError> {
-        let Some(text) = from.file.take_if(|text| is_compose(text)) else { return Ok(None) };
-        let parse = move || Project::of_text(&text).map_err(ServiceError::invalid);
+        let (name, variables) = (from.project.take(), std::mem::take(&mut from.variables));
+        let Some(text) = from.file.take_if(|text| is_compose(text)) else {
+            if name.is_some() || !variables.is_empty() {
+                return Err(bad(
+                    "variables and a project name are only for a Compose file".to_owned()
+                ));
+            }
+            return Ok(None);
+        };
+        let parse = move || Project::of_text(&text, name, variables).map_err(ServiceError::invalid);
         let project = projects.parser.run(parse).await?;
         let view = projects.inspect_project(principal, &project.name).await?;
         let (node, is_forced) =

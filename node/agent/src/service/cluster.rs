@@ -1,66 +1,39 @@
 //! This node and its cluster in short, and going down.
 
-use std::path::Path;
-use std::time::Duration;
-
-use gossip_core::id::NodeId;
 use gossip_core::resources::Resources;
-use gossip_core::room::Room;
-use gossip_core::twin::Twin;
 use starling_api::access::Role;
-use starling_api::member_types::RemovedBy;
 use starling_api::types::{Complaint, Copied, DownRequest, Replica, Status};
-use starling_core::Core;
 use starling_core::view::JobState;
 
 use super::Service;
 use super::nodes::removed_by;
 use crate::access::Principal;
-use crate::agent::flaws::Flaw;
 use crate::error::{ErrorKind, ServiceError};
-use crate::jobs::conflicts;
-use crate::store::{How, Reader};
+use crate::store::How;
 
 impl Service {
     /// `GET /v1/status`.
     pub async fn status(&self, principal: &Principal) -> Result<Status, ServiceError> {
         principal.authorize(Role::Viewer, "status")?;
-        let (facts, flaws) = (self.parts.agent.facts.clone(), self.parts.flaws.all());
+        let facts = self.parts.agent.facts.clone();
         let caller = principal.clone();
         let paths = super::nodes::paths(&self.parts.agent.gossip.peers());
-        let network =
-            [self.parts.agent.runtime.network_warnings(), self.parts.network.warnings()].concat();
+        let observed = self.parts.problems.observe().await?;
+        let mut warnings = facts.warnings.clone();
+        warnings.extend(self.parts.agent.runtime.resolver_warning());
+        warnings.extend(observed.warnings_for(principal));
+        let problems = Some(observed.problems_for(principal));
         let status = self
             .parts
             .agent
             .store
-            .read(move |reader @ Reader { core, now, .. }| {
+            .look(move |core, now| {
                 let nodes = core.node_views(now.moment);
                 let ready = || nodes.iter().filter(|node| node.state == "ready");
                 let jobs = core.job_views();
                 let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
                 let removed = core.own_removal().map(|removal| removed_by(core, removal));
-                let mut warnings = facts.warnings.clone();
-                warnings.extend(network);
-                let last_word = removed.as_ref().map(|removed| farewell(removed, facts.node));
-                warnings.extend(last_word);
-                warnings.extend(short(core.room(), &facts.data));
-                warnings.extend(core.clock_is_off().map(odd_clock));
-                warnings.extend(core.twin().map(|twin| doubled(core, twin, &facts.data)));
-                let unsettled = Some(conflicts::unsettled(core).count()).filter(|count| *count > 0);
-                warnings.extend(unsettled.map(|count| {
-                    format!("{count} jobs have conflicting changes; see `starling conflicts`")
-                }));
-                warnings.extend(conflicts::conflict_warning(reader));
-                warnings.extend(crate::volumes::problems::warnings(core, &caller));
-                warnings.extend(crate::objects::commands::missing_warnings(core, &caller));
-                if caller.namespace.is_none() {
-                    warnings.extend(crate::backups::status::warnings(core, now.wall));
-                }
-                let is_member = |author: &NodeId| core.state().node(author).is_some();
-                let flaws = flaws.into_iter().filter(|(author, _)| is_member(author));
-                warnings
-                    .extend(flaws.map(|(author, flaw)| refused(&core.node_name(&author), &flaw)));
+                warnings.extend(crate::volumes::problems::retired_notices(core, &caller));
                 let doubted =
                     nodes.iter().filter_map(|it| Some((it.name.clone(), it.judged.clone()?)));
                 Status {
@@ -84,6 +57,7 @@ impl Service {
                     ),
                     tasks_running: jobs.iter().map(|job| job.running).sum(),
                     warnings,
+                    problems,
                     removed,
                     doubted: doubted.collect(),
                     paths,
@@ -131,72 +105,6 @@ impl Service {
         self.parts.agent.store.down(how).await?;
         Ok(())
     }
-}
-
-/// What is to be known of a member whose records do not hold.
-fn refused(author: &str, flaw: &Flaw) -> String {
-    let Flaw { count, last } = flaw;
-    let what = if *count == 1 { "an invalid record" } else { "invalid records" };
-    format!("{author} wrote {what}, which members ignore ({count}, the last: {last})")
-}
-
-/// What is to be known of a full disk.
-fn short(room: Room, data: &Path) -> Option<String> {
-    let what = match room {
-        Room::Enough => return None,
-        Room::Reserve => "this node accepts no new tasks and is using its reserve",
-        Room::Nothing => "the reserve is also full, and nothing is stored until space is freed",
-    };
-    let data = data.display();
-    Some(format!("the disk of {data} is full: {what}. Its tasks keep running; free disk space"))
-}
-
-/// What follows from a clock that most members contradict.
-fn odd_clock(ahead_ms: i64) -> String {
-    let by = Duration::from_secs(ahead_ms.unsigned_abs() / 1000);
-    let which = if ahead_ms > 0 { "behind" } else { "ahead of" };
-    format!(
-        "the clock of this host is {by:?} {which} those of most members: other nodes start \
-         scheduled jobs. Synchronize it with `timedatectl set-ntp true`"
-    )
-}
-
-/// What is to be known of another agent with this host's key.
-fn doubled(core: &Core, twin: Twin, data: &Path) -> String {
-    let what = "another agent has this host's key: was its data directory or machine cloned?";
-    match twin {
-        Twin::Outside(by) => {
-            let by = core.node_name(&by);
-            format!(
-                "{what} {by} rejected the other agent. This host's tasks keep running, and it \
-                 accepts new ones a minute after that agent stops; see `starling status` there"
-            )
-        }
-        Twin::Inside(by) => format!(
-            "{what} {} is connected to it and rejected this agent, which accepts no new tasks; \
-             its tasks keep running. If this host is the clone: starling down, move {} away, \
-             then starling join TOKEN",
-            core.node_name(&by),
-            data.display()
-        ),
-    }
-}
-
-/// What the user of a removed host is told.
-fn farewell(removed: &RemovedBy, me: NodeId) -> String {
-    let (whom, by) = (&removed.whom, &removed.by.name);
-    if whom.id == me {
-        return format!(
-            "{by} removed this host from its cluster: it is disconnected and accepts no tasks. \
-             Run starling down, then starling up --new (a new cluster) or starling join --new \
-             TOKEN; both create a new identity"
-        );
-    }
-    format!(
-        "{by} removed {}, through which this host was admitted: it is disconnected and accepts \
-         no tasks. Run starling down, then starling join TOKEN with a new invitation",
-        whom.name
-    )
 }
 
 fn sum(parts: impl Iterator<Item = Resources>) -> Resources {

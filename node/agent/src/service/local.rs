@@ -9,6 +9,7 @@ use starling_api::query::LogQuery;
 use starling_core::view::Opinion;
 
 use super::Service;
+use super::logs::filter::Filter;
 use super::logs::{Source, starts};
 use crate::agent::stream::Lines;
 use crate::error::ServiceError;
@@ -33,11 +34,17 @@ pub(crate) async fn logs(
     Query(query): Query<LogQuery>,
 ) -> Result<Response, ServiceError> {
     let which = Which::read(&tender, index)?;
+    let filter = Filter::of(&query)?;
     let (lines, body) = Lines::new();
     let owner = service.parts.agent.tasks.clone();
     owner.spawn(async move {
-        let source =
-            Source { which, label: query.label, tail: query.tail, attached: query.attached };
+        let source = Source {
+            which,
+            label: query.label,
+            tail: query.tail,
+            attached: query.attached,
+            filter,
+        };
         starts::send(&service, &source, query.follow, &lines).await;
     });
     Ok(Body::from_stream(body).into_response())

@@ -7,6 +7,7 @@
 //!
 //! The node that was asked merges what the holders send (`follower`).
 
+pub(crate) mod filter;
 mod follower;
 mod relay;
 mod starting;
@@ -15,6 +16,7 @@ pub(crate) mod starts;
 use starling_api::access::Role;
 use starling_api::query::{FollowQuery, LogQuery};
 
+use self::filter::Filter;
 use self::follower::{Follower, Wish};
 use self::starting::Starting;
 use super::Service;
@@ -35,6 +37,7 @@ pub(crate) struct Source {
     pub(crate) tail: Option<usize>,
     /// Whether the task waits for this reader.
     pub(crate) attached: bool,
+    pub(crate) filter: Filter,
 }
 
 impl Service {
@@ -50,11 +53,12 @@ impl Service {
         let find::Reference { job, part } =
             find::reference(&service.parts.jobs, (principal, Role::Viewer), &text).await?;
         let job = jobs::written_by(&service.parts.jobs, job).await?;
-        let wish = if query.follow { Wish::Follow } else { Wish::Past };
+        let filter = Filter::of(&query)?;
+        let wish = if query.follow && filter.can_follow() { Wish::Follow } else { Wish::Past };
         Ok(answer(service, |service, lines| {
             let mut follower = Follower::new(service, job, wish, lines);
             follower.part = part;
-            follower.tail = query.tail;
+            (follower.tail, follower.filter) = (query.tail, filter);
             follower
         }))
     }

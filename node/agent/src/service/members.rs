@@ -76,7 +76,9 @@ fn member_router(service: Service) -> Router {
 }
 
 pub fn local_routes(service: &Service) -> Router<Service> {
-    let Parts { agent, images, volumes, network, jobs, frameworks, backups, .. } = &*service.parts;
+    let Parts {
+        agent, images, volumes, network, jobs, frameworks, backups, problems, alerts, ..
+    } = &*service.parts;
     Router::new()
         .route("/v1/local/opinion/{job}", get(local::opinion))
         .route("/v1/local/estimate", post(forecast::local).with_state(jobs.clone()))
@@ -105,6 +107,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .merge(crate::volumes::routes().with_state(volumes.clone()))
         .merge(crate::backups::routes().with_state(backups.clone()))
         .merge(crate::frameworks::routes().with_state(frameworks.clone()))
+        .merge(crate::monitoring::routes(agent, problems, alerts))
         .merge(crate::network::routes().with_state(network.clone()))
         .route("/v1/local/network/forward/{tender}/{index}", get(forward::local))
 }

@@ -1,5 +1,7 @@
 //! The metrics of this node, in the OpenMetrics text format.
 
+mod health;
+
 use std::sync::atomic::Ordering;
 
 use gossip_core::fact::NodeCard;
@@ -51,6 +53,8 @@ impl Service {
         let events = self.parts.agent.events.counts();
         let shares = self.parts.images.shares().clone();
         let tasks = task_usage(self).await?;
+        let problems = self.parts.problems.observe().await?.problems_for(principal);
+        let disk = crate::host::usage::Space::under(&self.parts.agent.facts.data);
         let text = self
             .parts
             .agent
@@ -117,6 +121,16 @@ impl Service {
                 for (kind, count) in events {
                     by_kind.get_or_create(&[("event", kind)]).inc_by(count);
                 }
+                if let Some(disk) = disk {
+                    let family =
+                        page.gauges("starling_node_disk_bytes", "The data directory's file system");
+                    family
+                        .get_or_create(&[("kind", "capacity")])
+                        .set(signed(disk.used + disk.free));
+                    family.get_or_create(&[("kind", "free")]).set(signed(disk.free));
+                }
+                health::problem_series(&mut page.0, &problems);
+                health::service_series(&mut page.0, core, &jobs);
                 images(&mut page, &shares);
                 task_series(&mut page, &tasks);
                 page.encode()
@@ -187,12 +201,9 @@ type TaskLabels = [(&'static str, String); 3];
 async fn task_usage(service: &Service) -> Result<Vec<(TaskLabels, runtime::Usage)>, ServiceError> {
     let running = |core: &starling_core::Core, _| {
         let tasks = core.allocations().values().filter(|it| it.has_task()).filter_map(|it| {
-            let (spec, slot) = (core.state().spec(&it.generation.spec)?, &it.id.slot);
-            let group =
-                if spec.groups.len() > 1 { format!(".{}", slot.group) } else { String::new() };
-            let name = format!("{}{group}.{}", spec.reference(), slot.index);
+            let spec = core.state().spec(&it.generation.spec)?;
             let labels = [
-                ("name", name),
+                ("name", spec.task_name(&it.id.slot)),
                 ("namespace", spec.namespace.clone()),
                 ("starling_job", spec.name.clone()),
             ];

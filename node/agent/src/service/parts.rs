@@ -7,6 +7,7 @@ mod frameworks;
 mod images;
 mod jobs;
 mod kubernetes;
+mod monitoring;
 mod network;
 mod objects;
 mod projects;
@@ -20,6 +21,7 @@ use crate::frameworks::Frameworks;
 use crate::images::ImageManager;
 use crate::jobs::JobManager;
 use crate::kubernetes::Kubernetes;
+use crate::monitoring::{Alerts, Problems, Syslog};
 use crate::network::NetworkManager;
 use crate::objects::Objects;
 use crate::projects::Projects;
@@ -43,4 +45,7 @@ pub(crate) struct Parts {
     pub(crate) projects: Projects,
     pub(crate) objects: Objects,
     pub(crate) backups: Backups,
+    pub(crate) problems: Problems,
+    pub(crate) alerts: Alerts,
+    pub(crate) syslog: Syslog,
 }

@@ -362,6 +362,9 @@ impl<'a> Admission<'a> {
                 | Kind::Mirror
                 | Kind::Backup
                 | Kind::BackupStatus
+                | Kind::Alert
+                | Kind::AlertState
+                | Kind::Syslog
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -23,9 +23,6 @@ use crate::host::launch::{naming, words};
 use crate::images::{Wanted, in_store};
 use crate::objects::delivery;
 
-/// How many earlier starts of a service keep their logs.
-pub(crate) const STARTS_KEPT: u32 = 1;
-
 /// The pauses between two tries to stop a task: they double.
 const STOP_RETRY: Duration = Duration::from_millis(20);
 const STOP_RETRY_MAX: Duration = Duration::from_secs(2);
@@ -81,7 +78,10 @@ pub(crate) async fn launch(
     {
         return Input::Ended { id, end };
     }
-    under_way.stop.run_until_cancelled(forget_old_start(&runtime, &id, sidecar, start)).await;
+    under_way
+        .stop
+        .run_until_cancelled(forget_old_starts(&runtime, &id, sidecar, (start, launch.streak)))
+        .await;
     let brought = tokio::select! {
         brought = bring(&launcher, &launch) => brought,
         () = under_way.stop.cancelled() => {
@@ -183,8 +183,12 @@ pub(crate) async fn launch(
     }
     // It may have been prolonged while its image came.
     request.deadline_boot_ns = under_way.ends();
+    let task = request.id.clone();
     match runtime.launch(request).await {
-        Ok(_pid) => Input::Started(id),
+        Ok(_pid) => {
+            let _nobody_listens = launcher.started.send((task, id.clone(), launch.generation));
+            Input::Started(id)
+        }
         // It had no leave to begin any more, and is no worse for that.
         Err(LaunchError::NotStarted { fault: StartFault::Interrupted, .. })
             if under_way.ends().is_some() =>
@@ -383,14 +387,21 @@ async fn bring(
     Ok((config, Some(held)))
 }
 
-async fn forget_old_start(runtime: &Runtime, id: &AllocationId, sidecar: Option<&str>, start: u32) {
-    let Some(old) = start.checked_sub(STARTS_KEPT + 1) else { return };
-    let Some(task) = naming::part_id(id, sidecar, old) else { return };
-    if let Ok(log) = runtime.logs(&task, runtime::LogRequest::default()).await {
-        log.wait_until_read().await;
-    }
-    if let Err(error) = runtime.remove(&task).await {
-        tracing::debug!(%task, %error, "an old start was not there to remove");
+async fn forget_old_starts(
+    runtime: &Runtime,
+    id: &AllocationId,
+    sidecar: Option<&str>,
+    (start, streak): (u32, u32),
+) {
+    let earlier = naming::starts_of(runtime, (id.epoch.tender, id.slot.index), sidecar);
+    let expired = super::remains::expired_starts(earlier, start, streak);
+    for task in expired.into_iter().filter_map(|old| naming::part_id(id, sidecar, old)) {
+        if let Ok(log) = runtime.logs(&task, runtime::LogRequest::default()).await {
+            log.wait_until_read().await;
+        }
+        if let Err(error) = runtime.remove(&task).await {
+            tracing::debug!(%task, %error, "an old start was not there to remove");
+        }
     }
 }
 

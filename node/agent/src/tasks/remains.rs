@@ -47,6 +47,19 @@ fn has_room(data: &Path) -> bool {
     })
 }
 
+/// How many of a task's latest starts keep their output, besides the current one.
+const STARTS_KEPT: u32 = 2;
+
+/// The starts whose output goes when `start` follows `streak` failures in a row. The first of those
+/// failures stays, because it usually shows the cause. Without one, the oldest start stays.
+pub(crate) fn expired_starts(mut earlier: BTreeSet<u32>, start: u32, streak: u32) -> BTreeSet<u32> {
+    earlier.retain(|old| old.saturating_add(STARTS_KEPT) < start);
+    if !earlier.remove(&start.saturating_sub(streak)) {
+        earlier.pop_first();
+    }
+    earlier
+}
+
 /// Ended tasks, the oldest first, with their job where it is known.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
@@ -101,6 +114,21 @@ impl Remains {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_and_the_latest_failures_keep_their_output() {
+        let mut kept = BTreeSet::new();
+        let mut restart = |start, streak| {
+            kept = &kept - &expired_starts(kept.clone(), start, streak);
+            kept.insert(start);
+            Vec::from_iter(kept.iter().copied())
+        };
+        let after_loop = (0..=20).map(|start| restart(start, start)).last();
+        assert_eq!(after_loop, Some(vec![0, 18, 19, 20]));
+        // Start 20 runs for long, and its failure begins another loop.
+        let after_next = (21..=40).map(|start| restart(start, start - 20)).last();
+        assert_eq!(after_next, Some(vec![20, 38, 39, 40]));
+    }
 
     #[test]
     fn an_array_is_kept_whole_until_a_thousand_others_ended_after_it() {

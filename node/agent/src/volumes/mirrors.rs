@@ -28,6 +28,7 @@ use self::local::{Facts, Local};
 use super::{VolumeManager, blocking, change, summary};
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
+use crate::host::usage::Space;
 use crate::store::host;
 
 /// The daemon's TCP port is the member port plus this.
@@ -84,6 +85,14 @@ impl Mirrors {
         for _ in 0..2 {
             let _late = tokio::time::timeout(20 * INTERVAL, passes.changed()).await;
         }
+    }
+
+    /// The space of each volume that is mounted here.
+    pub(super) fn mounted(&self) -> impl Iterator<Item = (u64, Space)> {
+        let ids: Vec<_> = self.status.borrow().keys().copied().collect();
+        ids.into_iter().filter_map(|id| {
+            Some((id, Space::of(&mounts::statistics(&self.client.as_ref().ok()?.store, id)?)))
+        })
     }
 
     pub(super) fn is_mounted(&self, id: u64) -> bool {

@@ -1,11 +1,16 @@
-//! What `status` says about volumes.
+//! The problems of volumes.
 
 use gossip_core::id::NodeId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, reference};
 use starling_api::volumes::CopyRole;
 use starling_core::Core;
+use starling_core::problems::{Code, Condition, PLANNED_WORK};
+use starling_core::view::mirror_views::MirrorState;
 
+use super::VolumeManager;
 use crate::access::Principal;
+use crate::error::Gone;
+use crate::host::usage::{FILLING_PERCENT, Space};
 
 /// A copy that was removed, and whose data waits for members to confirm that.
 pub(super) struct Retired {
@@ -35,29 +40,73 @@ pub(super) fn retired(core: &Core) -> Vec<Retired> {
     all
 }
 
-pub(crate) fn warnings(core: &Core, caller: &Principal) -> Vec<String> {
-    let (volumes, mut all) = (core.volume_views(), Vec::new());
-    for volume in volumes.iter().filter(|volume| caller.sees(&volume.namespace)) {
+pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
+    let mut all = Vec::new();
+    for volume in core.volume_views() {
+        let name = volume.reference();
+        let hint = format!("see `starling volume inspect {name}`");
+        let of = |code, warning| {
+            Condition::of_warning(code, &name, warning, &hint).in_namespace(&volume.namespace)
+        };
         let missing = volume.copies.iter().filter(|copy| copy.state == CopyRole::Missing);
-        all.extend(missing.filter_map(|copy| copy.error.clone()));
-        all.extend(volume.replication.iter().flat_map(|replication| replication.problems.clone()));
+        all.extend(missing.filter_map(|copy| Some(of(Code::VolumeMissing, copy.error.clone()?))));
+        // A new copy takes time to sync, and a drain to move one.
+        let is_planned = volume.copies.iter().any(|copy| {
+            copy.mirror.as_ref().is_some_and(|mirror| mirror.state == MirrorState::Syncing)
+                || core.state().node(&copy.node_id).is_some_and(|card| card.cordoned)
+        });
+        for warning in volume.replication.iter().flat_map(|replication| &replication.problems) {
+            let degraded = of(Code::VolumeDegraded, warning.clone());
+            all.push(if is_planned { degraded.after(PLANNED_WORK) } else { degraded });
+        }
         if volume.split {
             let needed = volume.copies.iter().filter(|copy| copy.is_needed());
             let nodes: Vec<_> = needed.map(|copy| copy.node.as_str()).collect();
-            all.push(format!(
-                "volume {0} is split: its copies on {1} hold different data; save each with \
-                 `starling volume export {0} --node NODE`, stop its tasks, and delete all but one \
-                 with `starling volume rm {0} --node NODE`",
-                volume.reference(),
+            let warning = format!(
+                "volume {name} is split: its copies on {} hold different data; save each with \
+                 `starling volume export {name} --node NODE`, stop its tasks, and delete all but \
+                 one with `starling volume rm {name} --node NODE`",
                 nodes.join(", ")
-            ));
+            );
+            all.push(of(Code::VolumeSplit, warning));
         }
     }
+    all
+}
+
+/// The notices about removed volumes whose data is still there.
+pub(crate) fn retired_notices(core: &Core, caller: &Principal) -> Vec<String> {
+    let volumes = std::cell::LazyCell::new(|| core.volume_views());
     // The advice would delete a new volume of the same name.
     let is_reused = |(namespace, name): &(String, String)| {
         volumes.iter().any(|volume| volume.namespace == *namespace && volume.name == *name)
     };
     let visible = |copy: &Retired| caller.sees(&copy.name.0) && !is_reused(&copy.name);
-    all.extend(retired(core).into_iter().filter(visible).map(|copy| copy.notice));
-    all
+    retired(core).into_iter().filter(visible).map(|copy| copy.notice).collect()
+}
+
+impl VolumeManager {
+    /// The replicated volumes that are mounted on this node and nearly full.
+    pub(crate) async fn filling(&self) -> Result<Vec<Condition>, Gone> {
+        let full =
+            self.mirrors.mounted().filter(|(_, space)| space.percent_used >= FILLING_PERCENT);
+        let full: Vec<_> = full.collect();
+        if full.is_empty() {
+            return Ok(Vec::new());
+        }
+        let describe = move |core: &Core, _| {
+            let filling = |(id, space): (u64, Space)| {
+                let mirror = core.state().mirror(id)?;
+                let name = reference(&mirror.namespace, &mirror.name);
+                let cause = format!("volume {name} is {}% full", space.percent_used);
+                let hint = format!("grow it with `starling volume update {name} --size SIZE`");
+                Some(
+                    Condition::new(Code::VolumeFilling, &name, cause, hint)
+                        .in_namespace(&mirror.namespace),
+                )
+            };
+            full.into_iter().filter_map(filling).collect()
+        };
+        self.agent.store.look(describe).await
+    }
 }

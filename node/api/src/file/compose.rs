@@ -155,12 +155,21 @@ impl Project {
         model
     }
 
-    /// Loads a file that is sent as text. It can refer to no other file or variable.
-    pub fn of_text(text: &str) -> Result<Self, Complaint> {
+    /// Loads a file that is sent as text. It can refer to no other file.
+    pub fn of_text(
+        text: &str,
+        name: Option<String>,
+        variables: Variables,
+    ) -> Result<Self, Complaint> {
         // This directory gives the project no name, and holds no path of a node.
         let path = PathBuf::from("compose.yaml");
-        let options =
-            Options { files: vec![path.clone()], directory: "/-".into(), ..Options::default() };
+        let options = Options {
+            files: vec![path.clone()],
+            directory: "/-".into(),
+            name,
+            variables,
+            ..Options::default()
+        };
         Self::load(&options, &|it| Ok((it == path).then(|| text.to_owned())))
     }
 
@@ -365,7 +374,7 @@ impl Loader<'_> {
         let name = name.trim_start_matches(['_', '-']);
         if name.is_empty() {
             return Err(invalid("the project has no name")
-                .hint("set `name:` in the file, or use --project-name"));
+                .hint("set `name:` in the file, or give a project name"));
         }
         Ok(name.to_owned())
     }

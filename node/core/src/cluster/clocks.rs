@@ -24,6 +24,15 @@ impl Cluster {
         }
     }
 
+    /// The only other member and how far its clock is ahead, if that is odd. Two nodes cannot
+    /// tell which clock is wrong.
+    pub(crate) fn clock_disagreement(&self) -> Option<(NodeId, i64)> {
+        let mut others = self.others();
+        let other = others.next().filter(|node| others.next().is_none() && !self.is_lost(node))?;
+        let (ahead, _) = self.clocks.get(&other)?;
+        (ahead.saturating_abs() > CLOCK_ODD_MS).then_some((other, *ahead))
+    }
+
     /// How far most members' clocks are ahead of this one, in milliseconds, where that is odd.
     pub(crate) fn clock_is_off(&self) -> Option<i64> {
         let alive = self.alive();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gossip_core::advert::{Advert, Details};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Answer;
-use gossip_core::moment::Moment;
+use gossip_core::moment::{Moment, WallTime};
 use gossip_core::quota::Usage;
 use gossip_core::removal::Removal;
 use gossip_core::room::Room;
@@ -21,6 +21,7 @@ use crate::cluster::verdicts::Judged;
 use crate::effect::Reply;
 use crate::jobs::cron;
 use crate::policy::{admission, job_status, quota, rollback};
+use crate::problems::Condition;
 use crate::view::{Ended, Freshness, JobView, NodeView, Opinion, Question, TaskView};
 use crate::worker::allocation::Allocation;
 use crate::worker::ledger::{AllocationId, Ledger};
@@ -157,6 +158,21 @@ impl Core {
     /// How far most members' clocks are ahead of this one, in milliseconds, where that is odd.
     pub fn clock_is_off(&self) -> Option<i64> {
         self.cluster.clock_is_off()
+    }
+
+    /// The other node of two, and how far its clock is ahead, if they disagree.
+    pub fn clock_disagreement(&self) -> Option<(NodeId, i64)> {
+        self.cluster.clock_disagreement()
+    }
+
+    /// What is wrong with jobs and their tasks.
+    pub fn job_conditions(&self, now: WallTime) -> Vec<Condition> {
+        self.view().job_conditions(now)
+    }
+
+    /// The runs of a schedule that were not removed.
+    pub fn runs_of(&self, job: &JobId) -> Vec<JobId> {
+        cron::runs_of(&self.cluster, job).map(|(_, run)| run).collect()
     }
 
     /// Whether a node is thought to be gone.

@@ -90,6 +90,7 @@ pub(crate) fn allocation() -> Allocation {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),

@@ -152,7 +152,7 @@ fn begin_run(
 }
 
 /// The runs of a job that were not removed, with when they were due.
-fn runs_of(cluster: &Cluster, job: &JobId) -> impl Iterator<Item = (WallTime, JobId)> {
+pub(crate) fn runs_of(cluster: &Cluster, job: &JobId) -> impl Iterator<Item = (WallTime, JobId)> {
     let all = cluster.state().jobs().filter(|(_, intent)| !intent.removed);
     all.filter_map(move |(run, _)| {
         let of = cluster.state().spec_of(run)?.1.run_of.filter(|of| of.job == *job)?;

@@ -88,7 +88,12 @@ pub(crate) fn before(cluster: &Cluster, job: &JobId) -> Option<JobSpec> {
     });
     let generations = cluster.state().job(job)?.generations.iter().rev();
     let mut specs = generations.filter_map(|generation| cluster.state().spec(&generation.spec));
-    let mut before = most.or_else(|| specs.find(|spec| !spec.runs_like(now)))?.clone();
+    Some(restored(most.or_else(|| specs.find(|spec| !spec.runs_like(now)))?, now))
+}
+
+/// An earlier version of a job, with the current number of replicas.
+pub fn restored(earlier: &JobSpec, now: &JobSpec) -> JobSpec {
+    let mut before = earlier.clone();
     for group in &mut before.groups {
         group.count = now.group(&group.name).map_or(group.count, |group| group.count);
     }
@@ -96,5 +101,5 @@ pub(crate) fn before(cluster: &Cluster, job: &JobId) -> Option<JobSpec> {
     before.update.anew = now.update.anew;
     // That is about the job, and not about what it runs.
     (before.priority, before.confined) = (now.priority, now.confined);
-    Some(before)
+    before
 }

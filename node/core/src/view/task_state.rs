@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use gossip_core::fact::TaskEnd;
+use gossip_core::fact::{LastRestart, TaskEnd};
+use gossip_core::moment::WallTime;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +68,21 @@ impl TaskState {
 impl fmt::Display for TaskState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
+    }
+}
+
+/// The end that caused a task's latest restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastEnd {
+    pub exit_code: i32,
+    pub cause: EndCause,
+    pub detail: String,
+    pub at: WallTime,
+}
+
+impl From<&LastRestart> for LastEnd {
+    fn from(LastRestart { end, at, .. }: &LastRestart) -> Self {
+        Self { exit_code: end.exit_code(), cause: end.into(), detail: end.to_string(), at: *at }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::policy::{dependencies, network, placer, volumes};
 
 impl View<'_> {
     /// For whom an open slot waits, where that keeps it from being placed.
-    fn waits_for(self, slot: &SlotId) -> Option<String> {
+    pub(super) fn waits_for(self, slot: &SlotId) -> Option<String> {
         if let Some(home) = volumes::awaited_home(self.cluster, slot) {
             return placer::lacks_placer(self.cluster, &slot.job)
                 .or_else(|| Some(volumes::wait_reason(self.cluster, slot, &home)));

@@ -107,6 +107,20 @@ pub fn pause_after(streak: u32) -> Duration {
     RESTART_FIRST.saturating_mul(1 << streak.min(10)).min(RESTART_MAX)
 }
 
+/// The failures in a row that still count against a claim's task.
+pub fn streak_of(claim: &Claim, now: WallTime) -> u32 {
+    let is_running = claim.state == ClaimState::Running;
+    let has_recovered =
+        is_running && Duration::from_millis(now.0.abs_diff(claim.since.0)) >= RESTART_FORGIVEN;
+    match &claim.last_restart {
+        _ if has_recovered => 0,
+        Some(last) => last.streak,
+        // Released agents state only the total.
+        None if matches!(claim.state, ClaimState::Waiting { .. }) => claim.restarts,
+        None => 0,
+    }
+}
+
 /// One placement on this node.
 #[derive(Clone, Debug)]
 pub struct Allocation {
@@ -237,6 +251,7 @@ impl Allocation {
             job_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
             is_batch: spec.is_some_and(|spec| spec.kind == JobKind::Batch),
             restarts: self.restarts,
+            streak: self.streak,
             gpus: self.claim.gpus.clone(),
             until,
             joins: self.joined.clone(),

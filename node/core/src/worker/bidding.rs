@@ -107,6 +107,7 @@ impl Bidding {
             bandwidth: stock.link,
             round_trip_us: None,
             pressure: stock.pressure,
+            problems: None,
         }
     }
 

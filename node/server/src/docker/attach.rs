@@ -98,8 +98,7 @@ pub(super) async fn logs_of(
         let query = LogQuery {
             follow: call.flag("follow") && at + 1 == sources.len() && format.until_ns.is_none(),
             tail,
-            label: String::new(),
-            attached: false,
+            ..LogQuery::default()
         };
         all.push(records::<LogItem>(
             call.service.read_logs(&call.principal, source.clone(), query).await?,
@@ -189,8 +188,7 @@ async fn show(
             let query = LogQuery {
                 follow: follows,
                 tail: (!call.flag("logs")).then_some(0),
-                label: String::new(),
-                attached: false,
+                ..LogQuery::default()
             };
             call.service.read_logs(&call.principal, task, query).await
         }

@@ -156,7 +156,9 @@ async fn update(call: &Call, name: &str) -> Reply {
         ));
     }
     if call.value("rollback") == Some("previous") {
-        call.service.rollback(&call.principal, job.view.id.to_string(), Ack::default()).await?;
+        call.service
+            .rollback(&call.principal, job.view.id.to_string(), Ack::default(), None)
+            .await?;
         return ok(json!({}));
     }
     let (spec, warnings) = translate::update(call, call.json()?, &job.spec).await?;

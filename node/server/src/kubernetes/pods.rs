@@ -41,12 +41,8 @@ pub(super) async fn logs(call: &Call, pod: &Value) -> Reply {
         since_ns: since.and_then(|it| it.try_into().ok()).unwrap_or(0),
         ..LogFormat::default()
     };
-    let query = LogQuery {
-        follow: call.flag("follow"),
-        tail: number("tailLines")?,
-        label: String::new(),
-        attached: false,
-    };
+    let query =
+        LogQuery { follow: call.flag("follow"), tail: number("tailLines")?, ..LogQuery::default() };
     let mut room = number("limitBytes")?.unwrap_or(usize::MAX);
     let mut items = records(
         call.service

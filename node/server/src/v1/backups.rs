@@ -9,7 +9,7 @@ use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, RestoreRequest,
+    BackupList, BackupQuery, BackupReport, BackupSettings, BackupStatus, RestoreRequest,
 };
 
 use super::route::Route;
@@ -24,6 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/v1/backups/settings", disable_backups)
             .returns::<Accepted>()
             .uninterruptible(),
+        Route::get("/v1/backups/status", backup_status).returns::<BackupStatus>(),
         Route::post("/v1/backups", run_backup).produces(NDJSON),
         Route::post("/v1/backups/list", list_backups)
             .body::<BackupQuery>(Role::Admin)
@@ -52,6 +53,13 @@ async fn configure_backups(
     body: Body<BackupSettings>,
 ) -> Result<Json<Accepted>, ServiceError> {
     service.configure_backups(&principal, request(body)?).await.map(Json)
+}
+
+async fn backup_status(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+) -> Result<Json<BackupStatus>, ServiceError> {
+    service.backup_status(&principal).await.map(Json)
 }
 
 async fn disable_backups(

@@ -12,9 +12,9 @@ use starling_api::access::Role;
 use starling_api::actions::{DispatchRequest, ScaleRequest};
 use starling_api::decode::{lenient, unknown_in_spec};
 use starling_api::deploy::{ApplyReport, ApplyRequest};
-use starling_api::query::{AckQuery, ApplyQuery};
+use starling_api::query::{AckQuery, ApplyQuery, Page, PageQuery, RollbackQuery};
 use starling_api::submit::SubmitRequest;
-use starling_api::types::{Accepted, Change, Complaint, Submission, Submitted};
+use starling_api::types::{Accepted, Change, Complaint, JobVersion, Submission, Submitted};
 
 use super::route::Route;
 use super::{completed, strict_body};
@@ -62,8 +62,12 @@ pub(super) fn routes() -> Vec<Route> {
             .uninterruptible(),
         Route::post("/v1/jobs/{job}/rollback", rollback)
             .query::<AckQuery>()
+            .query::<RollbackQuery>()
             .returns::<Accepted>()
             .uninterruptible(),
+        Route::get("/v1/jobs/{job}/history", job_history)
+            .query::<PageQuery>()
+            .returns::<Page<JobVersion>>(),
     ]
 }
 
@@ -180,8 +184,18 @@ async fn rollback(
     Extension(principal): Extension<Principal>,
     Path(job): Path<String>,
     Query(AckQuery { ack }): Query<AckQuery>,
+    Query(RollbackQuery { to }): Query<RollbackQuery>,
 ) -> Result<Response, ServiceError> {
-    Ok(completed(service.rollback(&principal, job, ack).await?))
+    Ok(completed(service.rollback(&principal, job, ack, to).await?))
+}
+
+async fn job_history(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(job): Path<String>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page<JobVersion>>, ServiceError> {
+    Ok(Json(page.select(service.job_history(&principal, job).await?)))
 }
 
 fn bad_job(why: String) -> ServiceError {

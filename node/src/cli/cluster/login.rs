@@ -3,13 +3,16 @@
 //! Redeems a token at a member's operators' door and keeps the key and the
 //! grant in the user's configuration. The token's secret is never written.
 
+pub(crate) mod context;
+
 use clap::Args;
 use starling_api::types::Complaint;
 
 use crate::cli::cluster::token;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
-use crate::client::remote;
+use crate::client::door::Door;
+use crate::client::{Client, contexts, remote};
 
 /// What `login` takes.
 #[derive(Args, Clone, Debug)]
@@ -17,6 +20,9 @@ pub(crate) struct LoginArgs {
     /// The token that `invite --operator` printed; - reads it from standard input
     #[arg(value_name = "TOKEN|-")]
     token: String,
+    /// Name of the context; defaults to the cluster's short id
+    #[arg(long)]
+    name: Option<String>,
 }
 
 /// Whether it looks like what `docker login` takes.
@@ -44,12 +50,19 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
             .into());
     }
     let (token, _) = token::read(args.token)?;
+    let cluster = token.invitation.cluster;
+    let name = args.name.unwrap_or_else(|| cluster.short());
+    // A token can be used only once.
+    contexts::check_free(&name, cluster)?;
     let login = remote::login(&token).await?;
-    let path = login.save()?;
+    let path = contexts::add(&name, &login)?;
+    let _retried_by_each_command =
+        contexts::learn_members(&mut Client::new(Door::remote(Some(&name), None))).await;
     match out.format {
         Format::Json => {
             let told = serde_json::json!({
                 "cluster": login.cluster, "operator": login.key().id(), "addresses": login.addresses,
+                "context": name,
             });
             out.json(told.to_string().as_bytes())?;
         }
@@ -58,8 +71,7 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
         }
     }
     out.note(&format!("the key is stored in {}", path.display()));
-    let first = login.addresses.first().map_or("HOST", String::as_str);
-    out.note(&format!("next: starling --peer {first} node ls"));
+    out.note(&format!("next: starling --context {name} node ls, or starling context use {name}"));
     Ok(0)
 }
 

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use gossip_core::resources::{show_bytes, show_cpu};
+use starling_agent::host::usage::FULL_BELOW_BYTES;
 use starling_api::times;
 use starling_core::view::{Listing, NodeView};
 
@@ -11,6 +12,7 @@ use crate::cli::output::table::Table;
 use crate::client::Client;
 
 mod describe;
+mod drain;
 mod inspect;
 mod remove;
 
@@ -111,10 +113,12 @@ fn nodes(list: &Listing<NodeView>) -> Table {
 
 /// What keeps it from work says more than that it is there.
 fn state(node: &NodeView) -> &str {
+    let disk = node.details.as_ref().and_then(|details| details.disk);
     match node.state.as_str() {
         "ready" if node.draining => "draining",
         "ready" if node.cordoned => "cordoned",
         "ready" if node.declines => "declining",
+        "ready" if disk.is_some_and(|disk| disk.free < FULL_BELOW_BYTES) => "disk-full",
         state => state,
     }
 }

@@ -3,30 +3,61 @@
 use std::fmt::Write as _;
 
 use starling_api::times::{show_way, timestamp};
-use starling_api::types::{Paths, Status};
-use starling_core::liveness::LOST_AFTER;
+use starling_api::types::{Complaint, Paths, Status};
+use starling_core::problems::Problem;
 use starling_core::verdicts;
 
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
-/// `starling status`.
-pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> {
+/// `starling status`. With `check`, a problem makes it fail.
+pub(crate) async fn run(check: bool, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let answer = client.get("/v1/status").await?;
+    let status: Status = answer.parse()?;
+    if check && status.problems.is_none() {
+        return Err(Complaint::new(
+            "no_such_route",
+            format!("{} does not list problems", status.name),
+        )
+        .because("it runs an older version")
+        .hint("upgrade it, or ask an upgraded node with --peer")
+        .into());
+    }
+    let problems = status.problems.as_deref().unwrap_or_default();
     match out.format {
         Format::Json => out.json(answer.bytes())?,
-        Format::Quiet => out.line(&answer.parse::<Status>()?.name)?,
+        Format::Quiet => out.line(&status.name)?,
         Format::Human => {
-            let status: Status = answer.parse()?;
             for line in text(&status).lines() {
                 out.line(line)?;
             }
+            if let Some(problems) = &status.problems {
+                show_problems(problems, out)?;
+            }
             out.freshness(&status.view);
-            status.warnings.iter().for_each(|warning| out.note(&format!("warning: {warning}")));
+            let is_listed = |warning: &&String| {
+                let start = warning.split(';').next().unwrap_or_default();
+                problems.iter().any(|problem| problem.cause.contains(start))
+            };
+            let others = status.warnings.iter().filter(|warning| !is_listed(warning));
+            others.for_each(|warning| out.note(&format!("warning: {warning}")));
         }
     }
-    Ok(0)
+    Ok(u8::from(check && !problems.is_empty()))
+}
+
+fn show_problems(problems: &[Problem], out: Output) -> Result<(), Failed> {
+    let count = if problems.is_empty() { "none".to_owned() } else { problems.len().to_string() };
+    out.line(&format!("problems {count}"))?;
+    for problem in problems {
+        let (severity, since) = (problem.severity.as_str(), timestamp(problem.since));
+        out.line("")?;
+        out.line(&format!("{severity:<9}{}, since {since}", problem.title()))?;
+        out.line(&format!("  cause: {}", problem.cause))?;
+        out.line(&format!("   next: {}", problem.hint))?;
+    }
+    Ok(())
 }
 
 fn text(status: &Status) -> String {
@@ -69,8 +100,7 @@ fn members(status: &Status) -> String {
 
 /// How fresh the view is.
 fn heard(status: &Status) -> String {
-    let (heard, known) = (status.view.heard.saturating_sub(1), status.view.known - 1);
-    format!("{heard} of {known} peers in the last {} s", LOST_AFTER.as_secs())
+    format!("{} of {} nodes reachable", status.view.heard, status.view.known)
 }
 
 fn paths(paths: &Paths) -> String {
@@ -101,7 +131,7 @@ mod tests {
         let text = text(&serde_json::from_value(status).expect("a status"));
         assert!(text.starts_with("node     h1 (0a0a0a0a0a0a)\n"), "{text}");
         assert!(text.contains("cluster  0b0b0b0b0b0b, 3 members\n"), "{text}");
-        assert!(text.contains("heard    1 of 2 peers in the last 5 s\n"), "{text}");
+        assert!(text.contains("heard    2 of 3 nodes reachable\n"), "{text}");
         let paths = "paths    3 direct, 1 relayed; round trip 0.4ms, at most 612ms\n";
         assert!(text.contains(paths), "{text}");
         assert!(text.ends_with("jobs     2 live, 1 pending, 5 tasks running\n"), "{text}");

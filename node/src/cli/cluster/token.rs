@@ -36,7 +36,7 @@ pub(crate) fn hide() {
 }
 
 /// Flags that may stand before a command, with a value behind them.
-const VALUED: [&str; 3] = ["--data", "--socket", "--peer"];
+const VALUED: [&str; 4] = ["--data", "--socket", "--peer", "--context"];
 
 /// The arguments with `-` for a token that `join` or `login` was given, and that token.
 fn hidden(words: &[OsString]) -> Option<(Vec<OsString>, OsString)> {

@@ -89,6 +89,11 @@ impl Places {
         Ok(Self { data: directory, socket, fallback })
     }
 
+    /// Whether this host has an agent, even one that is down.
+    pub(crate) fn is_node(&self) -> bool {
+        self.data.exists() || self.socket_to_ask().exists()
+    }
+
     /// Where a client asks: the user's own agent, else the host's.
     pub(crate) fn socket_to_ask(&self) -> &Path {
         match &self.fallback {

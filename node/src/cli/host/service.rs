@@ -93,6 +93,12 @@ pub(crate) async fn is_enabled() -> bool {
         && systemd::property(Some(UNIT), "UnitFileState").await.is_ok_and(|it| it == "enabled")
 }
 
+/// Whether this process is the agent of Starling's own unit.
+pub(crate) async fn runs(pid: u32) -> bool {
+    is_installed()
+        && systemd::property(Some(UNIT), "MainPID").await.is_ok_and(|main| main == pid.to_string())
+}
+
 /// Whether neither Starling nor an administrator has set up the unit.
 pub(crate) async fn is_missing() -> bool {
     UnitFiles::system().origin() != Origin::Custom && !is_enabled().await
@@ -152,7 +158,7 @@ async fn enable(out: Output) -> Result<(), Complaint> {
 }
 
 /// Starts the unit and waits until the agent is ready. A failed unit is left stopped.
-async fn start(places: &Places) -> Result<(), Complaint> {
+pub(super) async fn start(places: &Places) -> Result<(), Complaint> {
     files::save_environment(&places.data, |name| std::env::var(name).ok())?;
     match systemctl(&["restart", UNIT]).await {
         Ok(()) => Ok(()),

@@ -23,7 +23,7 @@ use crate::cli::cluster::token;
 use crate::cli::errors::Failed;
 use crate::cli::host::paths::Places;
 use crate::cli::host::settings::Settings;
-use crate::cli::host::{daemon, service};
+use crate::cli::host::{daemon, listeners, service};
 use crate::cli::output::{Format, Output};
 use crate::client::door::Door;
 use crate::client::{Answer, Client, Patience};
@@ -32,6 +32,8 @@ use crate::client::{Answer, Client, Patience};
 /// that it finds, and each interface that it cannot look on; and what relays warns of members that
 /// merely started again. The documents' library calls a change that has to wait for another an error.
 const FILTER: &str = "info,automerge=off,libp2p_mdns=off,libp2p_relay=error";
+
+const JOINED: &str = "joined";
 
 const PORT: u16 = 7827;
 const OPERATOR_PORT: u16 = 7828;
@@ -275,8 +277,14 @@ impl Start {
             if self.foreground || self.new {
                 return Err(in_the_way(&status).into());
             }
-            if some_said {
-                out.note("settings change at the next start: starling down, then starling up");
+            if some_said && listeners::apply(&said, &status, places, out)? {
+                let restarted = block_on(running(places))?.unwrap_or((answer, status));
+                return tell(out, &restarted.0, &restarted.1, "was restarted").map(|()| 0);
+            }
+            if some_said
+                && Settings::load(&places.data).is_ok_and(|saved| said.or(saved.clone()) != saved)
+            {
+                out.note("the running agent keeps its settings; run `starling down`, then this command again");
             }
             if let Purpose::Join(token) = &self.purpose {
                 seek(token, places, out);
@@ -318,7 +326,7 @@ impl Start {
                 .into());
         };
         let joined = matches!(options.purpose, Purpose::Join(_));
-        tell(out, &answer, &status, if joined { "joined" } else { "is up" })?;
+        tell(out, &answer, &status, if joined { JOINED } else { "is up" })?;
         if !use_service && systemd::is_booted() {
             out.note("note: this agent is not a systemd service and will not survive a reboot");
         }
@@ -442,9 +450,14 @@ fn tell(out: Output, answer: &Answer, status: &Status, word: &str) -> Result<(),
         Format::Quiet => out.line(&status.name),
         Format::Human => {
             let members = status.view.known.max(1);
-            let plural = if members == 1 { "" } else { "s" };
+            let members = match members {
+                // It may not have heard of all members yet.
+                _ if word == JOINED => String::new(),
+                1 => "1 member, ".to_owned(),
+                _ => format!("{members} members, "),
+            };
             out.line(&format!(
-                "{} {word}: cluster {}, {members} member{plural}, offers {}",
+                "{} {word}: cluster {}, {members}offers {}",
                 status.name,
                 status.cluster.short(),
                 status.capacity

@@ -36,7 +36,7 @@ pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> 
 }
 
 fn table(sides: &[Side]) -> Table {
-    let mut table = Table::new(["JOB", "TAKEN BY", "COUNTS", "SAYS"]);
+    let mut table = Table::new(["JOB", "CHANGED ON", "IN EFFECT", "VALUES"]);
     for side in sides {
         let said = side.says.iter().map(|(path, value)| {
             let name = short(path);

@@ -94,13 +94,20 @@ fn ends(list: &Listing<TaskView>) -> Vec<String> {
             TaskState::Restarting if times > 1 => Some(format!(
                 "{name} ended {times} times, last: {what}; starling logs {job}, starling why {job}"
             )),
-            _ => None,
+            _ => last_end(task, list.as_of).map(|end| format!("{name} {end}")),
         }
     };
     let mut told: Vec<_> = list.items.iter().filter_map(told).collect();
     told.dedup();
     told.truncate(NOTES_MAX);
     told
+}
+
+/// `was restarted 2m ago: out of memory`.
+pub(crate) fn last_end(task: &TaskView, now: WallTime) -> Option<String> {
+    let end = task.last_end.as_ref()?;
+    let why = end.detail.split(HINT).next().unwrap_or_default();
+    Some(format!("was restarted {} ago: {why}", age(now, end.at)))
 }
 
 /// `starling jobs`.
@@ -196,7 +203,7 @@ fn due_word(job: &JobView, now: WallTime) -> String {
         return "on dispatch".to_owned();
     }
     let next = job.next_run.filter(|_| is_live).map(|next| format!(", next in {}", age(next, now)));
-    format!("{}{}", job.state.as_str(), next.unwrap_or_default())
+    format!("{}{}", job.state_word(), next.unwrap_or_default())
 }
 
 fn running_word(job: &JobView, batch: bool) -> String {

@@ -6,13 +6,14 @@ use gossip_core::health::HealthState;
 use gossip_core::id::NodeId;
 use gossip_core::round::{Bid, Round};
 use gossip_core::spec::PRIORITY;
+use starling_agent::host::clock::wall_now;
 use starling_api::times;
 use starling_api::types::{Placed, Why};
 use starling_core::view::{TaskState, TaskView};
 
 use crate::cli::errors::Failed;
 use crate::cli::job::advice;
-use crate::cli::job::ps::{kind_word, state_word};
+use crate::cli::job::ps::{kind_word, last_end, state_word};
 use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
@@ -58,7 +59,7 @@ fn headline(why: &Why) -> String {
         "{}  {}, {}: {} of {} running",
         job.reference(),
         kind_word(job.kind),
-        job.state.as_str(),
+        job.state_word(),
         job.running,
         job.wanted
     );
@@ -95,6 +96,7 @@ fn tasks(why: &Why) -> Table {
     let odd = why.tasks.iter().filter(|task| {
         let is_ailing = task.state == TaskState::Running && !task.detail.is_empty();
         is_ailing
+            || task.last_end.is_some()
             || retried.contains(&task.slot)
             || ill(task).is_some()
             || !(task.state.is_alive() || task.state == TaskState::Succeeded)
@@ -115,6 +117,9 @@ fn tasks(why: &Why) -> Table {
                 None => detail.to_owned(),
             },
         };
+        let restart = last_end(task, wall_now()).filter(|_| task.state != TaskState::Restarting);
+        let details = Some(detail).filter(|detail| !detail.is_empty()).into_iter().chain(restart);
+        let detail = details.collect::<Vec<_>>().join("; ");
         table.row([task.task.clone(), task.node_name.clone(), state, detail]);
     }
     table

@@ -1,7 +1,8 @@
 //! `logs`: what a job's tasks wrote, wherever they ran.
 
 use clap::Args;
-use starling_api::types::LogItem;
+use starling_agent::host::clock::wall_now;
+use starling_api::types::{Complaint, LogItem, Status};
 use starling_core::view::JobView;
 
 use crate::cli::errors::Failed;
@@ -23,6 +24,15 @@ pub(crate) struct LogsArgs {
     /// Show timestamps from the clock of the task's node
     #[arg(short, long)]
     timestamps: bool,
+    /// Only output from this time on: a duration such as 10m, RFC 3339, or Unix seconds
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    since: Option<u64>,
+    /// Only output before this time
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    until: Option<u64>,
+    /// Only the output of each task's start before the current one
+    #[arg(short, long, conflicts_with = "follow")]
+    previous: bool,
     /// A job, or one of its tasks
     #[arg(value_name = "JOB[.INDEX]")]
     task: String,
@@ -33,6 +43,11 @@ pub(crate) struct LogsArgs {
 enum Tail {
     All,
     Lines(u64),
+}
+
+/// In Unix milliseconds.
+fn moment(text: &str) -> Result<u64, String> {
+    Ok(starling_api::times::parse_moment(text, wall_now())? / 1_000_000)
 }
 
 fn tail(text: &str) -> Result<Tail, String> {
@@ -60,7 +75,17 @@ async fn show(args: LogsArgs, client: &mut Client, out: Output) -> Result<u8, Fa
     };
     let times = if args.timestamps { Times::Shown } else { Times::Hidden };
     let mut printer = Printer::new(Style { names, times, format: out.format });
-    let mut lines = client.stream(&query(&path, args.follow, args.tail)).await?;
+    let times = [("since", args.since), ("until", args.until)];
+    let times = times.into_iter().filter_map(|(name, time)| Some(format!("{name}={}", time?)));
+    let filters: Vec<_> = times.chain(args.previous.then(|| "previous=true".to_owned())).collect();
+    if !filters.is_empty() && client.get("/v1/status").await?.parse::<Status>()?.problems.is_none()
+    {
+        return Err(Complaint::new("no_such_route", "this agent cannot filter logs")
+            .because("it runs an older version")
+            .hint("upgrade it, or omit --since, --until and --previous")
+            .into());
+    }
+    let mut lines = client.stream(&query(&path, args.follow, args.tail, filters)).await?;
     while let Some(line) = lines.next().await? {
         if line.is_empty() {
             continue;
@@ -76,13 +101,13 @@ async fn show(args: LogsArgs, client: &mut Client, out: Output) -> Result<u8, Fa
     Ok(0)
 }
 
-fn query(path: &str, follow: bool, tail: Option<Tail>) -> String {
+fn query(path: &str, follow: bool, tail: Option<Tail>, filters: Vec<String>) -> String {
     let follow = follow.then(|| "follow=true".to_owned());
     let tail = match tail {
         Some(Tail::Lines(lines)) => Some(format!("tail={lines}")),
         Some(Tail::All) | None => None,
     };
-    let wishes: Vec<String> = [follow, tail].into_iter().flatten().collect();
+    let wishes: Vec<String> = [follow, tail].into_iter().flatten().chain(filters).collect();
     if wishes.is_empty() {
         format!("{path}/logs")
     } else {
@@ -104,8 +129,11 @@ mod tests {
 
     #[test]
     fn wishes_are_asked_for_and_nothing_else() {
-        assert_eq!(query("/j", false, None), "/j/logs");
-        assert_eq!(query("/j", false, Some(Tail::All)), "/j/logs");
-        assert_eq!(query("/j", true, Some(Tail::Lines(0))), "/j/logs?follow=true&tail=0");
+        assert_eq!(query("/j", false, None, Vec::new()), "/j/logs");
+        assert_eq!(query("/j", false, Some(Tail::All), Vec::new()), "/j/logs");
+        assert_eq!(
+            query("/j", true, Some(Tail::Lines(0)), Vec::new()),
+            "/j/logs?follow=true&tail=0"
+        );
     }
 }

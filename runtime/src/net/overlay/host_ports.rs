@@ -61,8 +61,7 @@ impl HostPorts {
         }
         for ((protocol, port), _) in wanted.extract_if(.., |key, _| plan.plain_ports.contains(key))
         {
-            status.closed.insert((protocol, port));
-            status.warnings.push(format!(
+            status.closed.insert((protocol, port), format!(
                 "ingress port {port}/{protocol} is closed on this node: a task publishes it itself; \
                  fix: give one of the jobs another port"
             ));
@@ -75,10 +74,8 @@ impl HostPorts {
             match Ports::hold(std::slice::from_ref(&publish)) {
                 Ok(held) => _ = place.insert((task, publish, held)),
                 Err(error) => {
-                    status.closed.insert(key);
-                    status
-                        .warnings
-                        .push(format!("ingress is closed on this node: {}", chain(&error)));
+                    let warning = format!("ingress is closed on this node: {}", chain(&error));
+                    status.closed.insert(key, warning);
                 }
             }
         }

@@ -278,9 +278,10 @@ pub struct Status {
     pub links: Vec<Link>,
     /// The replicas that get new connections from this node.
     pub pool: BTreeSet<Ipv4Addr>,
-    /// The ingress ports that something else on this host has. The agent fills this in.
+    /// The ingress ports that something else on this host has, each with a warning. The agent
+    /// fills this in.
     #[serde(skip)]
-    pub closed: BTreeSet<(Protocol, u16)>,
+    pub closed: std::collections::BTreeMap<(Protocol, u16), String>,
     /// The host's routes that overlap the range. The agent fills this in.
     #[serde(skip)]
     pub host_networks: BTreeSet<Subnet>,

@@ -165,6 +165,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),

@@ -2,7 +2,37 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::moment::WallTime;
+
+/// Separates a reason from the advice that follows it.
+pub const HINT: &str = "; hint: ";
+
 const AWAITS_SHARE: &str = "waiting for the share ";
+
+/// How much of a reason a running task's claim keeps.
+const REASON_BYTES_KEPT: usize = 200;
+
+/// The end that caused a task's latest restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRestart {
+    pub end: TaskEnd,
+    /// By the clock of the task's node.
+    pub at: WallTime,
+    /// The number of failures in a row, including this one.
+    pub streak: u32,
+}
+
+impl LastRestart {
+    pub fn new(mut end: TaskEnd, at: WallTime, streak: u32) -> Self {
+        if let TaskEnd::NotStarted { reason, .. }
+        | TaskEnd::Lost { reason }
+        | TaskEnd::GivenBack { reason, .. } = &mut end
+        {
+            reason.truncate(reason.floor_char_boundary(REASON_BYTES_KEPT));
+        }
+        Self { end, at, streak }
+    }
+}
 
 /// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,11 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         items: Default::default(),
         gpus: Vec::new(),
         ailing: None,
+        last_restart: Some(Box::new(LastRestart::new(
+            TaskEnd::NotStarted { code: i32::MIN, reason: "é".repeat(512) },
+            WallTime(u64::MAX),
+            u32::MAX,
+        ))),
         address: None,
         readiness: None,
     };
@@ -47,7 +52,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         votes: jobs.map(|job| (job, vote.clone())).collect(),
         ..NodeCard::of("n".repeat(256), chain)
     };
-    // One that runs tells of its checks, and none of its last end.
+    // One that runs also reports its checks.
     let mut running = Claim { state: ClaimState::Running, ..claim.clone() };
     running.ailing = Some("x".repeat(AILING_BYTES_MAX).into());
     running.health =

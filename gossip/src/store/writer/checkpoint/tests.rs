@@ -256,6 +256,7 @@ fn claim(job: JobId, index: u32, counter: u64) -> Claim {
         health: None,
         on_trial: false,
         ailing: None,
+        last_restart: None,
         address: None,
         readiness: None,
         items: Default::default(),

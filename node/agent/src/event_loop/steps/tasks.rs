@@ -97,15 +97,13 @@ impl Running {
         for id in over {
             let job = id.slot.job;
             let gone = self.core.state().job(&job).is_some_and(|intent| intent.removed);
-            let sidecars = self.sidecars.remove(&id).into_iter().flatten();
-            let sidecars = sidecars.map(|(name, (newest, _))| (Some(name), newest));
-            let all = sidecars.chain(self.starts.remove(&id).map(|newest| (None, newest)));
-            let kept = all.flat_map(|(name, newest)| {
-                let starts = newest.saturating_sub(machine::STARTS_KEPT)..=newest;
-                starts.map(|start| naming::part_id(&id, name.as_deref(), start)).collect::<Vec<_>>()
-            });
-            for task in kept.flatten() {
+            self.sidecars.remove(&id);
+            if let Some(task) =
+                self.starts.remove(&id).and_then(|start| naming::task_id(&id, start))
+            {
                 self.tasks.remove(&task);
+            }
+            for (task, ..) in naming::starts(&self.runtime, (id.epoch.tender, id.slot.index)) {
                 if gone {
                     self.remove_task(task);
                 } else {

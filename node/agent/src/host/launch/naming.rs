@@ -57,6 +57,30 @@ pub(crate) fn parse(id: &TaskId) -> Option<(u64, u32, u32, Option<&str>)> {
     Some((tender, index, start, parts.next()))
 }
 
+/// The starts of an allocation's tasks that the runtime knows, each with the name of its sidecar.
+pub(crate) fn starts(
+    runtime: &runtime::Runtime,
+    (tender, index): (u64, u32),
+) -> Vec<(TaskId, u32, Option<String>)> {
+    let Ok(prefix) = format!("{tender:016x}-{index}-").parse() else { return Vec::new() };
+    let describe = |task: TaskId| {
+        let (.., start, sidecar) = parse(&task)?;
+        Some((task.clone(), start, sidecar.map(str::to_owned)))
+    };
+    runtime.tasks_with_prefix(&prefix).into_iter().filter_map(describe).collect()
+}
+
+/// The numbers of those starts for one of its tasks.
+pub(crate) fn starts_of(
+    runtime: &runtime::Runtime,
+    allocation: (u64, u32),
+    sidecar: Option<&str>,
+) -> std::collections::BTreeSet<u32> {
+    let own =
+        starts(runtime, allocation).into_iter().filter(|(.., name)| name.as_deref() == sidecar);
+    own.map(|(_, start, _)| start).collect()
+}
+
 /// The tasks of these allocations that the runtime has now, each with the name of its sidecar.
 pub(crate) fn running_parts(
     runtime: &runtime::Runtime,

@@ -126,6 +126,7 @@ fn trial(spec: &JobSpec, group: &GroupSpec, task: &TaskSpec) -> Launch {
     Launch {
         origin: slot.job,
         forced_updates: 0,
+        streak: 0,
         id: AllocationId { slot, epoch: Epoch { counter: 1, tender: 0 } },
         generation: Generation { counter: 1, spec: ContentHash::new([0; 32]) },
         count: group.count,

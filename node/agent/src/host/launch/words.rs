@@ -335,8 +335,7 @@ impl Fault {
     }
 }
 
-/// Parts a reason from what helps, in the one sentence that a task's end has room for.
-pub const HINT: &str = "; hint: ";
+pub use gossip_core::fact::HINT;
 
 /// The end of a task that this host cannot start.
 pub(crate) fn not_started(code: i32, word: &Word, what: &str, hint: Option<&str>) -> TaskEnd {

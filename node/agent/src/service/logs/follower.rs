@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::id::{JobId, NodeId};
+use gossip_core::slot::SlotId;
 use starling_api::types::LogItem;
 use starling_core::view::{Ended, JobState, TaskState, TaskView};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::filter::{Filter, Selection};
 use super::relay::{self, Passed};
 use super::starting::Starting;
 use super::{Source, starts};
@@ -79,6 +81,7 @@ pub(crate) struct Follower {
     pub(crate) part: Option<Part>,
     /// Only the last lines of each.
     pub(crate) tail: Option<usize>,
+    pub(crate) filter: Filter,
     /// Tells of those that start, too.
     pub(crate) starting: Option<Starting>,
     readers: JoinSet<Reading>,
@@ -100,6 +103,7 @@ impl Follower {
             lines,
             part: None,
             tail: None,
+            filter: Filter::default(),
             starting: None,
             readers: JoinSet::new(),
             progress: BTreeMap::new(),
@@ -113,7 +117,33 @@ impl Follower {
 
     /// Sends what is wished for.
     pub(crate) async fn run(&mut self) -> Result<(), Left> {
-        if self.wish == Wish::Past { self.once().await } else { self.follow().await }
+        if self.filter != Filter::default() {
+            self.warn_of_older_nodes().await?;
+        }
+        match self.wish {
+            Wish::Past => self.once().await,
+            _ => {
+                tokio::time::timeout(self.filter.time_left(), self.follow()).await.unwrap_or(Ok(()))
+            }
+        }
+    }
+
+    async fn warn_of_older_nodes(&self) -> Result<(), Left> {
+        let nodes: BTreeSet<_> =
+            self.tasks().await.into_iter().flatten().filter_map(|task| task.node).collect();
+        let older = move |core: &starling_core::Core, _| {
+            let cards = nodes.iter().filter_map(|node| core.state().node(node));
+            Vec::from_iter(
+                cards
+                    .filter(|card| card.level < gossip_core::fact::RETENTION)
+                    .map(|card| card.name.clone()),
+            )
+        };
+        for node in self.service.parts.agent.store.look(older).await.unwrap_or_default() {
+            let message = format!("{node} runs an older version, which sends all of its output");
+            self.lines.item(&LogItem::notice(message)).await?;
+        }
+        Ok(())
     }
 
     async fn tasks(&self) -> Option<Vec<TaskView>> {
@@ -134,25 +164,39 @@ impl Follower {
 
     fn source(&self, task: &TaskView) -> Source {
         let (which, label) = Which::of(task, self.part.as_ref());
-        Source { which, label, tail: self.tail, attached: self.wish == Wish::Everything }
+        Source {
+            which,
+            label,
+            tail: self.tail,
+            attached: self.wish == Wish::Everything,
+            filter: self.filter,
+        }
     }
 
     /// Everything there is, without waiting for more.
     async fn once(&mut self) -> Result<(), Left> {
         let mut tasks = self.tasks().await.unwrap_or_default();
-        if self.tail.is_some() {
+        let mut replaced = BTreeSet::new();
+        if self.filter.starts == Selection::Previous {
+            (tasks, replaced) =
+                previous(tasks, self.part.as_ref().is_some_and(|part| part.sidecar.is_some()));
+            if tasks.is_empty() {
+                self.lines
+                    .item(&LogItem::notice("no task has an earlier start".to_owned()))
+                    .await?;
+            }
+        } else if self.tail.is_some() {
             // The last lines of a task are those of the last copy that ran.
-            let has_run = |task: &&TaskView| match task.ended {
-                true => task.state != TaskState::GivenBack,
-                false => task.state.is_alive() || task.state == TaskState::Restarting,
-            };
             let last: BTreeMap<_, _> =
                 tasks.iter().filter(has_run).map(|task| (task.slot.clone(), task.epoch)).collect();
             tasks.retain(|task| last.get(&task.slot).is_none_or(|last| task.epoch >= *last));
         }
         for task in tasks {
             let Some((_, _, node)) = place(&task) else { continue };
-            let source = self.source(&task);
+            let mut source = self.source(&task);
+            if replaced.contains(&task.slot) {
+                source.filter.starts = Selection::Last;
+            }
             if node == self.service.parts.agent.facts.node {
                 starts::send(&self.service, &source, false, &self.lines).await;
                 continue;
@@ -340,6 +384,30 @@ impl Follower {
             }),
         }
     }
+}
+
+fn has_run(task: &&TaskView) -> bool {
+    match task.ended {
+        true => task.state != TaskState::GivenBack,
+        false => task.state.is_alive() || task.state == TaskState::Restarting || task.restarts > 0,
+    }
+}
+
+/// The allocation of each slot that has its previous start, and the slots in which that allocation
+/// has been replaced. `tasks` are in order. Only its node knows how often a sidecar was restarted.
+fn previous(tasks: Vec<TaskView>, is_sidecar: bool) -> (Vec<TaskView>, BTreeSet<SlotId>) {
+    let (mut chosen, mut replaced) = (Vec::new(), BTreeSet::new());
+    for same in tasks.chunk_by(|a, b| a.slot == b.slot) {
+        let mut ran = same.iter().rev().filter(has_run);
+        let Some(latest) = ran.next() else { continue };
+        if latest.restarts > 0 || is_sidecar {
+            chosen.push(latest.clone());
+        } else if let Some(earlier) = ran.next() {
+            replaced.insert(earlier.slot.clone());
+            chosen.push(earlier.clone());
+        }
+    }
+    (chosen, replaced)
 }
 
 async fn due(starting: Option<&Starting>) {

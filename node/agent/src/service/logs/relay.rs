@@ -78,13 +78,14 @@ async fn read(
     passed: &mut Passed,
     lines: &Lines,
 ) -> Result<(), PeerError> {
-    let Source { which, label, tail, attached } = source;
+    let Source { which, label, tail, attached, filter } = source;
     // The last lines are others by now: those that are known already are skipped instead.
     let tail = tail.filter(|_| passed.0.is_none());
     let tail = tail.map_or(String::new(), |tail| format!("&tail={tail}"));
     let path = format!(
-        "/v1/local/logs/{}?follow={follow}&attached={attached}&label={label}{tail}",
-        which.path()
+        "/v1/local/logs/{}?follow={follow}&attached={attached}&label={label}{tail}{}",
+        which.path(),
+        filter.query()
     );
     let mut body = peer::get(&service.parts.agent, node, &path).await?.into_body();
     let mut skip_to = passed.0;

@@ -1,15 +1,11 @@
 //! What one allocation wrote on this node, start after start.
 //!
 //! ```text
-//! … 39 40   41 ──ended──▶ 42 ──runs──▶ (43)
-//! removed   kept          kept         awaited while the allocation lives
+//! 7          … 39 40      41 ──ended──▶ 42 ──runs──▶ (43)
+//! first      removed      kept          kept         awaited while the allocation lives
+//! failure
 //! ```
-//!
-//! The agent removes the output of old starts, so numbers begin anywhere, and
-//! a crash may make them jump. The runtime has no list of them: they are looked
-//! for around the number that the claim tells, or its outcome.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use gossip_core::fact::{Outcome, TaskEnd};
@@ -18,19 +14,11 @@ use starling_api::types::LogItem;
 use starling_core::Core;
 
 use super::Source;
+use super::filter::{Filter, Selection};
 use crate::agent::stream::{Left, Lines};
+use crate::host::launch::naming;
 use crate::jobs::spot::{self, Which};
 use crate::service::Service;
-
-/// How far the number of a start may be from what the claim tells, and from the one before.
-const STARTS_AROUND: u32 = 64;
-
-/// How many starts of a service are looked for where nothing tells the number: a month of
-/// the longest pauses.
-const STARTS_MAX: u32 = 100_000;
-
-/// How many of them in a row, before others get their turn.
-const PROBES_AT_ONCE: u32 = 256;
 
 /// How often it is looked whether the allocation lives, if nothing changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -82,7 +70,6 @@ impl Starts<'_> {
         // Asked first: of one that is over no start comes that is not in the plan.
         let is_over = self.held().await.is_none();
         let plan = self.plan().await?;
-        self.tell_what_is_gone(&plan).await?;
         if self.source.attached
             && plan.is_empty()
             && self.outcome().await.is_some_and(|it| it.end == TaskEnd::Exited { code: 0 })
@@ -90,6 +77,7 @@ impl Starts<'_> {
             self.lines.item(&LogItem::dropped(&self.source.label, None)).await?;
         }
         for (start, tail) in plan {
+            self.report_gap(next, start, tail).await?;
             self.read(start, LogRequest { follow, tail }).await?;
             next = start + 1;
         }
@@ -100,8 +88,7 @@ impl Starts<'_> {
             changes.mark_unchanged();
             // In this order: once it does not live, no start comes that is not there already.
             let held = self.held().await;
-            let newest = held.unwrap_or(0).max(next);
-            match self.first(next..newest.saturating_add(STARTS_AROUND)).await? {
+            match self.starts_from(next).await?.first().copied() {
                 Some(start) => {
                     self.read(start, LogRequest { follow, tail: None }).await?;
                     next = start + 1;
@@ -117,17 +104,16 @@ impl Starts<'_> {
         }
     }
 
-    /// Says that earlier starts wrote too, to whoever asked for all.
-    async fn tell_what_is_gone(&self, plan: &[(u32, Option<usize>)]) -> Result<(), Left> {
-        match plan.first() {
-            Some((1.., None)) => {
-                let label = &self.source.label;
-                let message =
-                    format!("{label} was restarted; its earlier output is no longer available");
-                self.lines.item(&LogItem::Notice { message, lost: true }).await
-            }
-            _ => Ok(()),
+    /// Reports removed starts to a reader who asked for all output.
+    async fn report_gap(&self, next: u32, start: u32, tail: Option<usize>) -> Result<(), Left> {
+        if start == next || tail.is_some() || self.source.filter != Filter::default() {
+            return Ok(());
         }
+        let (label, count) = (&self.source.label, start - next);
+        let message = format!(
+            "{label} was restarted; the output of {count} of its starts is no longer available"
+        );
+        self.lines.item(&LogItem::Notice { message, lost: true }).await
     }
 
     /// The starts that are kept, and how many of each one's last lines are wanted.
@@ -152,40 +138,34 @@ impl Starts<'_> {
         Ok(plan)
     }
 
+    /// The starts that have output here and are asked for, oldest first.
     async fn kept(&self) -> Result<Vec<u32>, LogError> {
-        let held = self.held().await;
-        let around =
-            |last: u32| last.saturating_sub(STARTS_AROUND)..last.saturating_add(STARTS_AROUND);
-        let mut found = self.first(around(held.unwrap_or(0))).await?;
-        if found.is_none() && held.is_none() {
-            found = self.first(around(self.restarts_at_its_end().await)).await?;
-        }
-        // No outcome tells how often a sidecar was started.
-        let is_untold = held.is_none() && self.source.which.sidecar.is_some();
-        if found.is_none() && (held > Some(0) || is_untold) {
-            found = self.first(0..STARTS_MAX).await?;
-        }
-        let mut kept = Vec::new();
-        while let Some(start) = found {
-            kept.push(start);
-            found = self.first(start + 1..start.saturating_add(STARTS_AROUND)).await?;
-        }
-        Ok(kept)
+        let mut kept = self.starts_from(0).await?;
+        let newest = kept.last().copied().unwrap_or(0);
+        let below = match self.source.filter.starts {
+            Selection::All => return Ok(kept),
+            Selection::Previous => self.held().await.unwrap_or(0).max(newest),
+            Selection::Last => u32::MAX,
+        };
+        kept.retain(|start| *start < below);
+        Ok(Vec::from_iter(kept.pop()))
     }
 
-    async fn first(&self, range: Range<u32>) -> Result<Option<u32>, LogError> {
-        for start in range {
-            if start % PROBES_AT_ONCE == 0 {
-                tokio::task::yield_now().await;
-            }
-            let Some(id) = self.source.which.id(start) else { return Ok(None) };
-            match self.service.parts.agent.runtime.logs(&id, LogRequest::default()).await {
-                Ok(_reader) => return Ok(Some(start)),
+    async fn starts_from(&self, first: u32) -> Result<Vec<u32>, LogError> {
+        let (runtime, which) = (&self.service.parts.agent.runtime, &self.source.which);
+        let mut found = Vec::new();
+        let known =
+            naming::starts_of(runtime, (which.tender, which.index), which.sidecar.as_deref());
+        for (start, id) in
+            known.range(first..).filter_map(|start| Some((*start, which.id(*start)?)))
+        {
+            match runtime.logs(&id, LogRequest::default()).await {
+                Ok(_reader) => found.push(start),
                 Err(LogError::Unknown { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// How many of its last lines a start has, up to so many.
@@ -217,7 +197,10 @@ impl Starts<'_> {
             reader.attach()?;
         }
         while let Some(record) = reader.next().await? {
-            self.lines.item(&self.item(record)).await?;
+            let item = self.item(record);
+            if self.source.filter.admits(&item) {
+                self.lines.item(&item).await?;
+            }
         }
         Ok(())
     }
@@ -239,11 +222,6 @@ impl Starts<'_> {
     /// How often it was started again, if it lives here. The newest start may have a higher number.
     async fn held(&self) -> Option<u32> {
         spot::restarts(&self.service.parts.jobs, &self.source.which).await.ok().flatten()
-    }
-
-    /// The same of one that ended, as its outcome says.
-    async fn restarts_at_its_end(&self) -> u32 {
-        self.outcome().await.map_or(0, |it| it.restarts)
     }
 
     async fn outcome(&self) -> Option<Outcome> {

@@ -3,7 +3,7 @@
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, RestoreRequest,
+    BackupList, BackupQuery, BackupReport, BackupSettings, BackupStatus, RestoreRequest,
 };
 
 use crate::access::Principal;
@@ -24,6 +24,17 @@ impl Service {
     pub async fn disable_backups(&self, principal: &Principal) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "disable_backups")?;
         self.parts.backups.disable(principal).await
+    }
+
+    /// It holds no secret, so viewers may read it.
+    pub async fn backup_status(&self, principal: &Principal) -> Result<BackupStatus, ServiceError> {
+        principal.authorize_cluster(Role::Viewer, "backup_status")?;
+        Ok(self
+            .parts
+            .agent
+            .store
+            .look(|core, now| crate::backups::status::report(core, now.wall))
+            .await?)
     }
 
     pub async fn run_backup(&self, principal: &Principal) -> Result<ByteStream, ServiceError> {

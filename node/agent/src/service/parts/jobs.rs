@@ -151,9 +151,22 @@ impl Service {
         principal: &Principal,
         job: String,
         ack: Ack,
+        version: Option<u64>,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.rollback(principal, job, ack).await
+        match version {
+            Some(version) => self.parts.jobs.rollback_to(principal, job, ack, version).await,
+            None => self.parts.jobs.rollback(principal, job, ack).await,
+        }
+    }
+
+    pub async fn job_history(
+        &self,
+        principal: &Principal,
+        job: String,
+    ) -> Result<Listing<starling_api::types::JobVersion>, ServiceError> {
+        principal.authorize(Role::Viewer, "job_history")?;
+        self.parts.jobs.history(principal, job).await
     }
 
     pub async fn dispatch(

@@ -19,6 +19,7 @@ use starling_core::view::mirror_views::MirrorPlacement;
 
 use crate::agent::Agent;
 use crate::host::launch::naming;
+use crate::host::usage::Space;
 
 /// A copy or vote that has not worked for this long is rebuilt on another node.
 const REBUILD_AFTER: Duration = Duration::from_secs(30);
@@ -31,8 +32,6 @@ const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that has not replied for this many milliseconds is disconnected.
 const SILENT_MS: u64 = 4000;
-/// With fewer free bytes, the disk is probably why tasks do not start.
-const FULL_BELOW: u64 = 16 << 20;
 
 /// What the cluster's state says of the volume.
 pub(super) struct Facts {
@@ -236,10 +235,7 @@ impl Local {
                 voters,
                 min_copies: replication.min_copies,
             }));
-        let is_full = || {
-            rustix::fs::statvfs(agent.runtime.directory())
-                .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW)
-        };
+        let is_full = || Space::under(agent.runtime.directory()).is_some_and(|disk| disk.is_full());
         self.note_faults(
             placement,
             &report,

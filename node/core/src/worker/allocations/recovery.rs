@@ -19,7 +19,7 @@ use crate::core::{Finds, Found};
 use crate::effect::{Effect, Now};
 use crate::outbox::Outbox;
 use crate::policy::replacement;
-use crate::worker::allocation::{Allocation, Cause, Phase};
+use crate::worker::allocation::{self, Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
 
 /// How long a restarted node listens, once it heard a peer, before it starts again what it held.
@@ -61,6 +61,7 @@ impl Allocations {
                 _ => claim.state.clone(),
             };
             let start = found.get(&id).map_or(0, |(start, _)| *start);
+            let streak = allocation::streak_of(&claim, now.wall);
             if claim.state != state || (state == ClaimState::Running && start > claim.restarts) {
                 // No check of this start has been recorded.
                 let check = group.and_then(|it| it.tasks.first()?.health.as_ref());
@@ -94,7 +95,7 @@ impl Allocations {
                 stop: None,
                 // The claim may be older: no restart may be called as one before it.
                 restarts: start.max(claim.restarts),
-                streak: 0,
+                streak,
                 task: group.and_then(|group| group.tasks.first()).cloned(),
                 claim,
                 probe: None,

@@ -82,6 +82,8 @@ impl Allocations {
             let launch = it.launch(cluster.state().spec(&it.generation.spec), task, until);
             out.push(Effect::LaunchSidecar(Box::new(Launch {
                 restarts,
+                // Its first start keeps its output.
+                streak: restarts,
                 gpus: Vec::new(),
                 ..launch
             })));

@@ -14,6 +14,7 @@ use starling_api::times;
 use starling_core::effect::{Description, Drain};
 
 use crate::cli::errors::Failed;
+use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
 
@@ -36,7 +37,7 @@ pub(super) const DRAIN_EXAMPLES: &str = "Replicas move to nodes with capacity, a
     Batch tasks may finish. Remaining tasks are stopped at the deadline.\n\
     Tasks with volumes stay on the node unless --move-volumes is given.\n\n\
     Examples:\n  \
-    starling node drain h2\n  \
+    starling node drain h2 --wait\n  \
     starling node drain h2 --deadline 0 && starling ps\n  \
     starling node uncordon h2";
 
@@ -93,6 +94,9 @@ pub(crate) struct DrainArgs {
     /// Move the node's volumes to other nodes, with the tasks that use them
     #[arg(long, conflicts_with = "leave_files")]
     move_volumes: bool,
+    /// Show progress until the nodes are drained and the moved replicas are ready
+    #[arg(long)]
+    wait: bool,
 }
 
 /// `starling node label`.
@@ -163,7 +167,15 @@ pub(super) async fn drain(args: DrainArgs, client: &mut Client, out: Output) -> 
     let drain =
         Drain { deadline_ms, leaves_files: args.leave_files, moves_volumes: args.move_volumes };
     let said = Description { drain: Some(drain), ..Description::default() };
-    each(&args.named, &said, "is draining", client, out).await
+    let mut drains = Vec::new();
+    for node in args.named.nodes.iter().filter(|_| args.wait) {
+        drains.push(super::drain::Progress::before(node, client).await?);
+    }
+    each(&args.named, &said, "is draining", client, out).await?;
+    for drain in drains {
+        or_interrupt(drain.follow(client, out)).await?;
+    }
+    Ok(0)
 }
 
 async fn each(

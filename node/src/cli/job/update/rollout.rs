@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::cli::errors::Failed;
 use crate::cli::image::gauge::Gauge;
+use crate::cli::job::readiness::is_ready;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
@@ -57,6 +58,7 @@ impl Rollout {
                 let stopped = format!("{} was stopped during the update", self.name);
                 return Err(Complaint::new("stopped", stopped).into());
             }
+            let is_global = spec.as_ref().is_some_and(|spec| spec.global);
             let failed = spec
                 .and_then(|spec| spec.update.went_back)
                 .filter(|it| *it > self.over)
@@ -68,6 +70,10 @@ impl Rollout {
             let is_over = view.updating.as_ref().is_none_or(|updating| updating.held);
             let Some(updating) = view.updating.as_ref().filter(|_| !is_over) else {
                 self.gauge.clear();
+                if view.updating.is_none() && !is_ready(&view, is_global, client).await? {
+                    tokio::time::sleep(LOOK_EVERY).await;
+                    continue;
+                }
                 match self.out.format {
                     Format::Json => self.out.json(answer.bytes())?,
                     Format::Quiet => self.out.line(&self.name)?,

@@ -6,14 +6,17 @@
 
 use clap::{Args, Subcommand};
 use starling_api::actions::JobAction;
-use starling_api::types::Accepted;
+use starling_api::types::{Accepted, JobVersion};
+use starling_core::view::Listing;
 
 use crate::cli::errors::Failed;
+use crate::cli::interrupt::Interrupts;
 use crate::cli::job::run::warn_if_alone;
 use crate::cli::job::update::rollout::Rollout;
-use crate::cli::job::update::{go, look};
+use crate::cli::job::update::{follow, go, look};
+use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
-use crate::client::jobs::act;
+use crate::client::jobs::{act, job_path};
 use crate::client::{AckArgs, Client};
 
 /// What can be done with an update.
@@ -34,10 +37,26 @@ pub(crate) enum RolloutCommand {
     #[command(after_help = "Examples:\n  starling update web --image app:2 --canary 1\n  \
         starling rollout resume web")]
     Resume(FollowArgs),
-    /// Roll back a service to its previous version
-    #[command(after_help = "The same as `starling update JOB --rollback`.\n\n\
-        Examples:\n  starling rollout undo web\n  starling rollout undo -d web")]
-    Undo(FollowArgs),
+    /// List the stored versions of a service
+    #[command(after_help = "Examples:\n  starling rollout history web\n  \
+        starling rollout history web --json")]
+    History {
+        /// Name, id or id prefix
+        job: String,
+    },
+    /// Roll back a service to its previous version, or to a chosen one
+    #[command(
+        after_help = "The replica count stays. Only the previous version keeps its values of \
+        secrets and configs; an older one gets the current values.\n\n\
+        Examples:\n  starling rollout undo web\n  starling rollout undo web --to 3"
+    )]
+    Undo {
+        #[command(flatten)]
+        follow: FollowArgs,
+        /// A version from `starling rollout history`
+        #[arg(long, alias = "to-revision", value_name = "VERSION")]
+        to: Option<u64>,
+    },
 }
 
 /// Whose update, and who must know of it.
@@ -75,11 +94,39 @@ pub(crate) async fn rollout(
             client.wait_for_disks(steer.ack);
             go(&steer.job, JobAction::Resume, detach, client, out).await
         }
-        RolloutCommand::Undo(FollowArgs { steer, detach }) => {
+        RolloutCommand::History { job } => {
+            let answer = client.get(&format!("{}/history", job_path(&job))).await?;
+            out.listing(&answer, |entry: &JobVersion| entry.version.to_string(), history)
+                .map(|()| 0)
+        }
+        RolloutCommand::Undo { follow: FollowArgs { steer, detach }, to } => {
             client.wait_for_disks(steer.ack);
-            go(&steer.job, JobAction::Rollback, detach, client, out).await
+            let Some(version) = to else {
+                return go(&steer.job, JobAction::Rollback, detach, client, out).await;
+            };
+            let detail = look(&steer.job, client).await?;
+            let path = format!("/v1/jobs/{}", detail.view.id);
+            // An older agent has no history, and would ignore the version.
+            client.get(&format!("{path}/history")).await?;
+            let interrupts = Interrupts::catch()?;
+            let answer = client.post_slowly(&format!("{path}/rollback?to={version}")).await?;
+            follow(&detail, answer, detach, interrupts, client, out).await
         }
     }
+}
+
+fn history(list: &Listing<JobVersion>) -> Table {
+    let mut table = Table::new(["VERSION", "CHANGED ON", "REPLICAS", "RUNS", "CHANGES"]);
+    for entry in &list.items {
+        table.row([
+            format!("{}{}", entry.version, if entry.current { "*" } else { "" }),
+            entry.node.clone().unwrap_or_default(),
+            entry.replicas.to_string(),
+            entry.runs.clone(),
+            entry.changes.join(", "),
+        ]);
+    }
+    table
 }
 
 async fn pause(args: SteerArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {

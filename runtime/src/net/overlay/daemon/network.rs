@@ -261,7 +261,7 @@ impl Network {
             tunnel: tunnel.ok().map(|(it, _)| it.kind().to_owned()),
             port: self.mesh.port,
             links: self.mesh.paths.clone(),
-            closed: BTreeSet::new(),
+            closed: std::collections::BTreeMap::new(),
             pool: self
                 .balancer
                 .pools()

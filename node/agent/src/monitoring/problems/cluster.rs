@@ -1,0 +1,79 @@
+//! The conditions that every node derives from the replicated state and from membership.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
+use starling_api::times;
+use starling_core::Core;
+use starling_core::effect::Now;
+use starling_core::problems::{Code, Condition};
+
+use crate::agent::flaws::Flaw;
+use crate::store::Reader;
+
+/// A cordoned node is usually being rebooted.
+const MAINTENANCE: Duration = Duration::from_secs(600);
+/// An agent that has exited is usually being restarted, and its tasks go on.
+const AGENT_RESTART: Duration = Duration::from_secs(20);
+
+pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> Vec<Condition> {
+    let Reader { core, now, .. } = reader;
+    // The state of a removed node is stale.
+    if core.own_removal().is_some() {
+        return Vec::new();
+    }
+    let mut all = core.job_conditions(now.wall);
+    all.extend(core.state().nodes().filter_map(|(node, _)| lost(core, now, node)));
+    all.extend(clocks(core));
+    all.extend(crate::jobs::conflicts::conditions(reader));
+    all.extend(crate::volumes::problems::conditions(core));
+    all.extend(crate::objects::commands::missing_objects(core));
+    all.extend(crate::backups::status::conditions(core, now.wall));
+    all.extend(crate::monitoring::alerts::undelivered(core));
+    let of_members = flaws.iter().filter(|(author, _)| core.state().node(author).is_some());
+    all.extend(of_members.map(|(author, flaw)| invalid_records(&core.node_name(author), flaw)));
+    all
+}
+
+fn lost(core: &Core, now: Now, node: &NodeId) -> Option<Condition> {
+    let card = core.state().node(node).filter(|_| *node != core.me())?;
+    let has_exited = core.judged_of(node).is_some_and(|judged| judged.opinion.is_gone());
+    if !core.is_lost(node) && !has_exited {
+        return None;
+    }
+    let name = &card.name;
+    let hint = format!(
+        "check its power and its link, and run `starling up` there; if it is gone for good, run \
+         `starling node rm {name}`"
+    );
+    let silence = core.silence(node, now.moment).unwrap_or_default();
+    let since = WallTime(now.wall.0.saturating_sub(silence.as_secs().saturating_mul(1000)));
+    let cause = format!("{name} is unreachable from {}", core.node_name(&core.me()));
+    let lost = Condition::new(Code::NodeLost, name, cause, hint).on_node(name).since(since);
+    Some(match () {
+        () if card.cordoned => lost.after(MAINTENANCE),
+        () if core.is_lost(node) => lost,
+        () => lost.after(AGENT_RESTART),
+    })
+}
+
+fn clocks(core: &Core) -> Option<Condition> {
+    let (other, ahead_ms) = core.clock_disagreement()?;
+    let mut names = [core.me(), other].map(|node| core.node_name(&node));
+    names.sort();
+    let difference = times::show(ahead_ms.unsigned_abs() / 1000);
+    let cause = format!("the clocks of {} differ by {difference}", names.join(" and "));
+    let hint = "synchronize both with `timedatectl set-ntp true`";
+    Some(Condition::new(Code::ClockSkew, "cluster", cause, hint))
+}
+
+fn invalid_records(author: &str, Flaw { count, last }: &Flaw) -> Condition {
+    let what = if *count == 1 { "an invalid record" } else { "invalid records" };
+    let cause = format!("{author} wrote {what}, which members ignore ({count}, the last: {last})");
+    let hint = format!("check the version and the disk of {author}; remove it if this continues");
+    Condition::new(Code::InvalidRecords, author, cause.clone(), hint)
+        .on_node(author)
+        .with_warning(cause)
+}

@@ -1,0 +1,323 @@
+//! Problems: what is wrong in a cluster, since when, and what to do about it.
+//!
+//! A [`Condition`] is what one observation finds. It becomes a [`Problem`] once it has lasted for its
+//! delay, so that starts, updates and drains raise none.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use gossip_core::moment::{Moment, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::effect::Now;
+
+/// How many causes one problem names. The others are counted.
+const CAUSES_MAX: usize = 3;
+const CAUSE_BYTES_MAX: usize = 600;
+
+/// The delay of a condition that planned work causes, such as fetching an image or copying a volume.
+pub const PLANNED_WORK: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// An application is down, or data is at risk.
+    Critical,
+    Warning,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+macro_rules! codes {
+    ($($variant:ident $name:literal $severity:ident $delay_s:literal,)*) => {
+        /// The kind of a problem. The spellings are stable.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Code {
+            $(#[serde(rename = $name)] $variant,)*
+            /// A code of a later version.
+            #[serde(rename = "unknown", other)]
+            Unknown,
+        }
+
+        impl Code {
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                    Self::Unknown => "unknown",
+                }
+            }
+
+            pub fn severity(self) -> Severity {
+                match self {
+                    $(Self::$variant => Severity::$severity,)*
+                    Self::Unknown => Severity::Warning,
+                }
+            }
+
+            /// How long a condition must last before it is listed.
+            fn delay(self) -> Duration {
+                Duration::from_secs(match self {
+                    $(Self::$variant => $delay_s,)*
+                    Self::Unknown => 0,
+                })
+            }
+        }
+    };
+}
+
+codes! {
+    NodeLost "node_lost" Critical 10,
+    NodeRemoved "node_removed" Critical 0,
+    DuplicateIdentity "duplicate_identity" Critical 0,
+    DiskFull "disk_full" Critical 0,
+    VolumeMissing "volume_missing" Critical 0,
+    VolumeSplit "volume_split" Critical 0,
+    TunnelDown "tunnel_down" Critical 0,
+    PortTaken "port_taken" Critical 3,
+    TaskCrashing "task_crashing" Critical 0,
+    TaskUnhealthy "task_unhealthy" Critical 0,
+    TaskPending "task_pending" Critical 20,
+    JobWaiting "job_waiting" Warning 20,
+    RolloutStuck "rollout_stuck" Warning 15,
+    ScheduledRunFailed "scheduled_run_failed" Warning 0,
+    DiskFilling "disk_filling" Warning 0,
+    VolumeDegraded "volume_degraded" Warning 15,
+    VolumeFilling "volume_filling" Warning 0,
+    BackupFailed "backup_failed" Warning 0,
+    BackupLate "backup_late" Warning 0,
+    CertificateExpiring "certificate_expiring" Warning 0,
+    CertificateMissing "certificate_missing" Warning 0,
+    NetworkFault "network_fault" Warning 10,
+    ClockSkew "clock_skew" Warning 0,
+    Conflict "conflict" Warning 0,
+    ObjectMissing "object_missing" Warning 0,
+    InvalidRecords "invalid_records" Warning 0,
+    AlertUndelivered "alert_undelivered" Warning 0,
+    SyslogFailing "syslog_failing" Warning 10,
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    pub code: Code,
+    pub severity: Severity,
+    /// The job, node, volume or other thing that has it.
+    pub subject: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobId>,
+    /// The name of the node that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// When it began, or when the reporting agent first saw it.
+    pub since: WallTime,
+    pub cause: String,
+    /// The next step.
+    pub hint: String,
+}
+
+/// Identifies a problem while its cause changes.
+pub type Key = (Code, String, Option<String>);
+
+impl Problem {
+    /// `CODE SUBJECT`, with the node if that is not the subject.
+    pub fn title(&self) -> String {
+        match self.node.as_ref().filter(|node| **node != self.subject) {
+            Some(node) => format!("{} {} on {node}", self.code, self.subject),
+            None => format!("{} {}", self.code, self.subject),
+        }
+    }
+
+    pub fn key(&self) -> Key {
+        (self.code, self.subject.clone(), self.node.clone())
+    }
+}
+
+/// Something that is wrong now.
+#[derive(Clone, Debug)]
+pub struct Condition {
+    problem: Problem,
+    /// Which part of the subject has it, such as one replica. Each part has its own delay.
+    part: String,
+    delay: Duration,
+    warning: Option<String>,
+}
+
+impl Condition {
+    pub fn new(code: Code, subject: &str, cause: String, hint: impl Into<String>) -> Self {
+        let problem = Problem {
+            code,
+            severity: code.severity(),
+            subject: subject.to_owned(),
+            namespace: None,
+            job: None,
+            node: None,
+            since: WallTime(u64::MAX),
+            cause,
+            hint: hint.into(),
+        };
+        Self { problem, part: String::new(), delay: code.delay(), warning: None }
+    }
+
+    /// One that `status` also has among its warnings, which have the form `CAUSE; NEXT STEP`.
+    /// `hint` is for a warning without a next step.
+    pub fn of_warning(code: Code, subject: &str, warning: String, hint: &str) -> Self {
+        let parts = warning.split_once("; fix: ").or_else(|| warning.split_once("; "));
+        let (cause, hint) = parts.unwrap_or((&warning, hint));
+        Self::new(code, subject, cause.to_owned(), hint).with_warning(warning)
+    }
+
+    pub fn with_warning(self, warning: String) -> Self {
+        Self { warning: Some(warning), ..self }
+    }
+
+    pub fn on_node(mut self, node: &str) -> Self {
+        self.problem.node = Some(node.to_owned());
+        self
+    }
+
+    pub fn in_namespace(mut self, namespace: &str) -> Self {
+        self.problem.namespace = Some(namespace.to_owned());
+        self
+    }
+
+    pub fn of_job(mut self, job: JobId, namespace: &str) -> Self {
+        self.problem.job = Some(job);
+        self.in_namespace(namespace)
+    }
+
+    pub fn of_part(self, part: String) -> Self {
+        Self { part, ..self }
+    }
+
+    pub fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+
+    /// For a start time that the replicated state records.
+    pub fn since(mut self, since: WallTime) -> Self {
+        self.problem.since = since;
+        self
+    }
+
+    pub fn problem(&self) -> &Problem {
+        &self.problem
+    }
+
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    first: Moment,
+    since: WallTime,
+    /// Once listed, it stays listed even if its delay grows.
+    is_listed: bool,
+}
+
+/// Remembers since when each condition has been observed without a break.
+#[derive(Debug, Default)]
+pub struct Tracker(BTreeMap<(Key, String), Seen>);
+
+impl Tracker {
+    /// Takes all current conditions, and returns those that have lasted.
+    pub fn observe(&mut self, now: Now, conditions: &[Condition]) -> Vec<Problem> {
+        let (before, mut listed) = (std::mem::take(&mut self.0), Vec::new());
+        for Condition { problem, part, delay, .. } in conditions {
+            let key = (problem.key(), part.clone());
+            let fresh = Seen { first: now.moment, since: now.wall, is_listed: false };
+            let mut seen = self.0.get(&key).or_else(|| before.get(&key)).copied().unwrap_or(fresh);
+            seen.since = seen.since.min(problem.since).min(now.wall);
+            seen.is_listed |= now.moment.since(seen.first) >= *delay;
+            listed.extend(seen.is_listed.then(|| Problem { since: seen.since, ..problem.clone() }));
+            self.0.insert(key, seen);
+        }
+        merge(listed)
+    }
+}
+
+/// Makes one problem of those with the same key, and puts the critical ones first.
+pub fn merge(problems: Vec<Problem>) -> Vec<Problem> {
+    let mut all = BTreeMap::<_, (Problem, Vec<String>)>::new();
+    for problem in problems {
+        let (since, cause) = (problem.since, problem.cause.clone());
+        let (first, causes) =
+            all.entry((problem.severity, problem.key())).or_insert((problem, Vec::new()));
+        first.since = first.since.min(since);
+        if !causes.iter().take(CAUSES_MAX).any(|known| *known == cause) {
+            causes.push(cause);
+        }
+    }
+    let join = |(problem, mut causes): (Problem, Vec<String>)| {
+        let others = causes.split_off(causes.len().min(CAUSES_MAX)).len();
+        let mut cause = causes.join("; ");
+        cause.truncate(cause.floor_char_boundary(CAUSE_BYTES_MAX));
+        cause.extend((others > 0).then(|| format!("; and {others} more")));
+        Problem { cause, ..problem }
+    };
+    all.into_values().map(join).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Now {
+        Now { moment: Moment(seconds * 1000), wall: WallTime(seconds * 1000) }
+    }
+
+    fn pending(replica: u32) -> Condition {
+        Condition::new(Code::TaskPending, "web", format!("web.{replica} waits"), "why")
+            .of_part(replica.to_string())
+    }
+
+    #[test]
+    fn a_condition_is_listed_after_its_delay_with_its_start_time() {
+        let mut tracker = Tracker::default();
+        assert_eq!(tracker.observe(at(100), &[pending(1)]), []);
+        assert_eq!(tracker.observe(at(119), &[pending(1)]), []);
+        let listed = tracker.observe(at(120), &[pending(1)]);
+        assert_eq!(listed.iter().map(|problem| problem.since).collect::<Vec<_>>(), [at(100).wall]);
+        assert_eq!(tracker.observe(at(121), &[pending(1).after(PLANNED_WORK)]), listed);
+        assert_eq!(tracker.observe(at(122), &[]), []);
+        assert_eq!(tracker.observe(at(123), &[pending(1)]), [], "the delay starts again");
+    }
+
+    #[test]
+    fn replicas_that_are_replaced_in_turn_are_no_problem() {
+        let mut tracker = Tracker::default();
+        for second in 0..100 {
+            assert_eq!(tracker.observe(at(second.into()), &[pending(second / 10)]), []);
+        }
+    }
+
+    #[test]
+    fn replicas_share_one_problem_and_critical_ones_come_first() {
+        let conflict = Condition::new(Code::Conflict, "cluster", "two changes".into(), "choose");
+        let replicas = (1..=5).map(|replica| pending(replica).after(Duration::ZERO));
+        let all: Vec<_> = [conflict].into_iter().chain(replicas).collect();
+        let listed = Tracker::default().observe(at(1), &all);
+        let codes: Vec<_> = listed.iter().map(|problem| problem.code).collect();
+        assert_eq!(codes, [Code::TaskPending, Code::Conflict]);
+        assert!(listed[0].cause.contains("web.3") && listed[0].cause.contains("2 more"));
+    }
+}

@@ -1,0 +1,115 @@
+//! `node drain --wait`: follows a drain until nothing is left to move and the moved services are ready.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gossip_core::id::JobId;
+use starling_api::member_types::NodeDetail;
+use starling_api::text::{few, segment};
+use starling_api::types::{Complaint, JobDetail};
+use starling_core::view::{Listing, NodeView, TaskView};
+
+use crate::cli::errors::Failed;
+use crate::cli::job::readiness::is_ready;
+use crate::cli::output::{Format, Output};
+use crate::client::Client;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+pub(super) struct Progress {
+    /// The node's id.
+    node: String,
+    /// The jobs that had a task on it.
+    jobs: BTreeSet<JobId>,
+    shown: String,
+}
+
+async fn look(node: &str, client: &mut Client) -> Result<(NodeView, Vec<TaskView>), Failed> {
+    let NodeDetail { view, .. } =
+        client.get(&format!("/v1/nodes/{}", segment(node))).await?.parse()?;
+    let tasks: Listing<TaskView> =
+        client.get(&format!("/v1/tasks?node={}", view.id)).await?.parse()?;
+    Ok((view, tasks.items.into_iter().filter(|task| !task.ended).collect()))
+}
+
+fn names(tasks: &[TaskView]) -> String {
+    few(tasks.iter().map(|task| task.task.clone()).collect()).join(", ")
+}
+
+impl Progress {
+    pub(super) async fn before(node: &str, client: &mut Client) -> Result<Self, Failed> {
+        let (view, tasks) = look(node, client).await?;
+        Ok(Self {
+            node: view.id.to_string(),
+            jobs: tasks.iter().map(|task| task.job).collect(),
+            shown: String::new(),
+        })
+    }
+
+    fn show(&mut self, line: String, out: Output) {
+        if line != self.shown {
+            out.note(&line);
+            self.shown = line;
+        }
+    }
+
+    pub(super) async fn follow(mut self, client: &mut Client, out: Output) -> Result<u8, Failed> {
+        let mut has_begun = false;
+        let (name, staying) = loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let (view, tasks) = look(&self.node, client).await?;
+            let name = &view.name;
+            if !view.is_reachable() || (has_begun && !view.cordoned) {
+                let why =
+                    if view.is_reachable() { "it was uncordoned" } else { "it is unreachable" };
+                let complaint =
+                    Complaint::new("not_drained", format!("the drain of {name} did not finish"));
+                return Err(complaint.because(why).hint("see `starling node ls`").into());
+            }
+            has_begun |= view.cordoned;
+            if has_begun && !view.draining {
+                break (view.name, tasks);
+            }
+            let reason = tasks.iter().find(|task| !task.detail.is_empty());
+            let reason =
+                reason.map(|task| format!("; {}: {}", task.task, task.detail)).unwrap_or_default();
+            let left = if tasks.is_empty() { "volumes".to_owned() } else { names(&tasks) };
+            self.show(format!("{name} still has {left}{reason}"), out);
+        };
+        for job in
+            self.jobs.clone().into_iter().filter(|job| staying.iter().all(|task| task.job != *job))
+        {
+            self.wait_for(job, client, out).await?;
+        }
+        if out.format == Format::Human {
+            out.line(&format!("{name} is drained"))?;
+        }
+        if !staying.is_empty() {
+            let tasks = names(&staying);
+            out.warn(&format!("warning: these tasks stay on {name} with their data: {tasks}; --move-volumes moves them"));
+        }
+        Ok(0)
+    }
+
+    async fn wait_for(
+        &mut self,
+        job: JobId,
+        client: &mut Client,
+        out: Output,
+    ) -> Result<(), Failed> {
+        loop {
+            let JobDetail { view, spec, .. } = match client.get(&format!("/v1/jobs/{job}")).await {
+                Err(failed) if failed.code() == Some("no_such_job") => return Ok(()),
+                answer => answer?.parse()?,
+            };
+            if spec.is_some_and(|spec| spec.global) || is_ready(&view, false, client).await? {
+                return Ok(());
+            }
+            self.show(
+                format!("{}: {} of {} ready", view.reference(), view.ready, view.wanted),
+                out,
+            );
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
