@@ -1,0 +1,1 @@
+"""End-to-end tests of problems, alerts, logs and daily commands."""

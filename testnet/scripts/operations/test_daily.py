@@ -1,0 +1,165 @@
+"""Contexts, listener changes, drains, the removal of schedules, and host usage."""
+
+import shutil
+
+import pytest
+
+from ..common import Agent, run, wait_until
+from ..frameworks.wire import request
+from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, eventually, start_service
+from .steps import api, create_token, on, port_held, start_ready, wait_until_ready
+
+MARATHON_PORT = 8080
+TAKEN_PORT = 8081
+
+
+def laptop(cluster, name):
+    """Return a client without an agent, and without variables that name one."""
+    client = Agent(cluster.first.binary, cluster.scratch / name)
+    # The machine may have an agent of its own at the default paths.
+    hide = 'for it in /run /var/lib; do mount -t tmpfs tmpfs $it; done; exec "$@"'
+    client.prefix = ["unshare", "--mount", "sh", "-ec", hide, "sh"]
+    client.env = {"HOME": client.env["HOME"]}
+    return client
+
+
+def log_in(client, host, name):
+    client.cli("login", host.cli("invite", "--operator", "-q").stdout.strip(), "--name", name)
+
+
+def test_context_falls_back_to_another_member(cluster):
+    n1, n2, _ = cluster.hosts
+    client = laptop(cluster, "laptop")
+    log_in(client, n1, "site")
+    assert client.json("status")["name"] == "n1"
+    assert client.json("--peer", n2.address, "status")["name"] == "n2"
+    n1.power_off()
+    assert client.json("status")["name"] in ("n2", "n3")
+    client.cli(*RUN, "-d", "--name", "remote", BUSYBOX, "true")
+    eventually("the jobs", lambda: [job["name"] for job in n2.items("jobs", "-a")], ["remote"])
+
+
+@pytest.mark.destroys_cluster
+def test_contexts_select_a_cluster(cluster):
+    n1 = cluster.first
+    client = laptop(cluster, "two-clusters")
+    with Agent(n1.binary, cluster.scratch / "lab", "lab") as lab:
+        log_in(client, n1, "site")
+        log_in(client, lab, "lab")
+        site_id, lab_id = (agent.json("status")["cluster"] for agent in (n1, lab))
+
+        def selected(*flags):
+            return client.json(*flags, "status")["cluster"]
+
+        assert {"site", "lab"} <= {item["name"] for item in client.items("context", "ls")}
+        assert (selected(), selected("--context", "site")) == (lab_id, site_id)
+        client.cli("context", "use", "site")
+        assert (selected(), selected("--socket", lab.socket)) == (site_id, lab_id)
+        client.env["STARLING_CONTEXT"] = "lab"
+        assert selected() == lab_id
+        del client.env["STARLING_CONTEXT"]
+        client.cli("context", "rm", "lab")
+        assert client.cli("--context", "lab", "status", check=False).returncode != 0
+        assert selected() == site_id
+
+
+@pytest.mark.destroys_cluster
+def test_up_applies_a_listener_to_a_running_agent(cluster):
+    n2 = cluster.hosts[1]
+    start_service(cluster, "web", *on(n2), on_start="cat /proc/sys/kernel/random/uuid")
+    first_start = wait_until("the task", lambda: n2.cli("logs", "web").stdout, TIMEOUT)
+    address = f"{n2.address}:{MARATHON_PORT}"
+
+    n2.cli("up", f"--marathon-listen={address}")
+    request(address, "GET", "/ping").expect("the new listener", 200)
+    status = n2.json("status")
+    assert status["listeners"].keys() >= {"http", "marathon"}
+    n2.cli("up", f"--marathon-listen={address}")
+    assert n2.json("status")["pid"] == status["pid"]
+
+    with port_held(n2, TAKEN_PORT):
+        result = n2.cli("up", f"--marathon-listen={n2.address}:{TAKEN_PORT}", check=False)
+        assert result.returncode != 0 and str(TAKEN_PORT) in result.stderr
+        assert n2.json("status")["listeners"] == status["listeners"]
+        request(address, "GET", "/ping").expect("the old listener", 200)
+        # The rejected address is not saved.
+        n2.cli("down")
+        n2.cli("up")
+        assert n2.json("status")["listeners"] == status["listeners"]
+
+    n2.cli("up", "--marathon-listen=off")
+    assert not n2.json("status")["listeners"].get("marathon")
+    wait_until_ready(n2, "web")
+    assert n2.cli("logs", "web").stdout == first_start
+
+
+def test_drain_waits_for_ready_replacements(cluster):
+    n1, n2, n3 = cluster.hosts
+    ready = ["--ready-cmd", "test -e /tmp/ready", "--ready-interval", "200ms"]
+    with cluster.cordoned(n1, n3):
+        start_service(cluster, "web", *ready, on_start="sleep 2; touch /tmp/ready", replicas=2)
+        start_ready(cluster, "database", "-v", "rows:/data")
+        wait_until_ready(n1, "web", 2)
+    assert n1.running_on("web") == ["n2", "n2"]
+
+    result = n1.cli("node", "drain", "n2", "--wait")
+    assert n1.json("inspect", "web")[0]["ready"] == 2
+    assert "n2" not in n1.running_on("web")
+    assert n2.running_on("database") == ["n2"]
+    output = result.stdout + result.stderr
+    assert "web" in output and "database" in output
+
+
+def test_removing_a_schedule_removes_its_runs(cluster):
+    n1, n2, _ = cluster.hosts
+    n1.cli(*RUN, "-d", "--name", "tick", "--cron", "* * * * * *", BUSYBOX, "true")
+    n1.cli(*RUN, "-d", "--name", "tick-tock", BUSYBOX, "true")
+
+    def names(host):
+        return [job["name"] for job in host.items("jobs", "-a")]
+
+    wait_until("three runs", lambda: len(names(n2)) >= 5, TIMEOUT)
+    n2.cli("stop", "tick")
+    eventually("the last run to finish", lambda: n2.json("status")["jobs_live"], 0)
+    assert len(names(n2)) >= 5
+    n2.cli("rm", "tick")
+    for host in cluster.hosts:
+        eventually(f"the jobs on {host.name}", lambda host=host: names(host), ["tick-tock"])
+
+
+def test_usage_is_measured_on_each_reachable_host(cluster):
+    n1, n2, n3 = cluster.hosts
+    viewer = create_token(n1, "viewer")
+
+    def usage():
+        items = api(n1, "GET /v1/usage", token=viewer).json()["items"]
+        return {item["name"]: item for item in items}
+
+    before = usage()
+    assert before.keys() == cluster.names
+    for host in cluster.hosts:
+        item = before[host.name]
+        assert item["node"] == host.json("status")["node"]
+        assert 0 <= item["cpu_used_milli"] <= item["cpu_milli"]
+        assert 0 < item["memory_used_bytes"] < item["memory_bytes"]
+        assert item["disk_bytes"] == pytest.approx(
+            shutil.disk_usage(host.path(host.disk)).total, rel=0.05
+        )
+
+    filler = n2.path(n2.disk / "filler")
+    run("fallocate", "--length", "200M", filler)
+
+    def grown():
+        used = usage()
+        return {
+            it
+            for it in used
+            if used[it]["disk_used_bytes"] - before[it]["disk_used_bytes"] > 150 << 20
+        }
+
+    eventually("the hosts whose disk usage grew", grown, {"n2"})
+    filler.unlink()
+    n3.cli("down")
+    eventually("the hosts", lambda: set(usage()), {"n1", "n2"})
+    confined = create_token(n1, "viewer", "--namespace=team")
+    api(n1, "GET /v1/usage", token=confined).expect("usage for a confined token", 403)
