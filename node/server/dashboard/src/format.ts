@@ -4,6 +4,11 @@ import type { Resources } from "./api/types";
 
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+const DATE_TIME = new Intl.DateTimeFormat(undefined, {
+  dateStyle: "medium",
+  timeStyle: "medium",
+  hourCycle: "h23",
+});
 
 export function number(value: number, maximumFractionDigits = 0): string {
   return value.toLocaleString("en", { maximumFractionDigits });
@@ -41,6 +46,10 @@ export function ago(time: number): string {
 
 export function clock(time: number): string {
   return TIME.format(time);
+}
+
+export function dateTime(time: number): string {
+  return DATE_TIME.format(time);
 }
 
 export function qualifiedName({ namespace, name }: { namespace: string; name: string }): string {

@@ -19,13 +19,14 @@ const SECTIONS = [
   "Frameworks",
   "Networks",
   "Volumes",
+  "Backups",
   "Images",
   "Secrets",
   "Conflicts",
   "Events",
 ];
 /** These cover the whole cluster, so the agent refuses them to a namespaced token. */
-const CLUSTER_SECTIONS = ["Images", "Conflicts", "Events"];
+const CLUSTER_SECTIONS = ["Backups", "Images", "Conflicts", "Events"];
 
 function Navigation({ identity }: { identity?: Identity }) {
   const [section = "nodes"] = useRoute().path;

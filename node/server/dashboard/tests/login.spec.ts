@@ -10,7 +10,7 @@ test("a login link works once, and the session survives a reload", async ({
 }) => {
   const link = await cluster.n1.loginLink();
   await page.goto(link);
-  await expect(page.getByTestId("health")).toHaveAttribute("data-state", "healthy");
+  await dashboard.expectHealthy();
   expect(page.url()).not.toContain("code=");
   await page.reload();
   await expect(dashboard.identity).toContainText("admin");

@@ -1,4 +1,5 @@
 import { writeFileSync } from "node:fs";
+import { totalmem } from "node:os";
 import { join } from "node:path";
 import { Agent } from "./support/agent";
 import { service } from "./support/cluster";
@@ -10,23 +11,38 @@ test("a killed node is shown as unreachable, and its tasks move", async ({
   cluster,
 }) => {
   await cluster.runOn(cluster.n3, "web", service(3));
+  await cluster.run("pinned", service(1, "echo hello", { constraint: ["node.hostname==n3"] }));
   await dashboard.open();
   const runningOn = (node: RegExp) =>
     page.getByRole("article", { name: node }).locator("a[data-state=running]");
-  await expect(runningOn(/n3/)).toHaveCount(3);
+  await expect(runningOn(/n3/)).toHaveCount(4);
+  const usageOf = (node: string) =>
+    page.getByRole("article", { name: node }).getByTestId("usage").getByRole("progressbar");
+  await expect(usageOf("n3")).toHaveCount(3);
   await expect(dashboard.rows("Links").locator("[data-state=direct]")).toHaveCount(2);
 
   await cluster.n3.kill();
   await expect(page.getByTestId("partition")).toContainText(/n3.*\d+ s/);
-  await expect(page.getByTestId("health")).toHaveAttribute("data-state", "degraded");
+  await expect(dashboard.problem("node_lost")).toBeVisible();
+  await expect(dashboard.health).toHaveAttribute("data-state", "critical");
   await expect(
     dashboard.rows("Links").filter({ hasText: "n3" }).locator("[data-state=down]"),
   ).toBeVisible();
   await expect(runningOn(/n1|n2/)).toHaveCount(3);
+  await expect(usageOf("n3")).toHaveCount(0);
   await dashboard.audit("overview-partition");
 
+  await dashboard.problem("node_lost").getByRole("link", { name: "n3" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("n3");
+  await expect(dashboard.problem("node_lost")).toBeVisible();
+  await dashboard.audit("node-lost");
+  await dashboard.go("/jobs/pinned/logs");
+  await expect(page.getByTestId("logs-unreachable")).toContainText("n3");
+  await dashboard.audit("logs-unreachable");
+  await dashboard.go("/");
+
   await cluster.n3.start();
-  await expect(page.getByTestId("health")).toHaveAttribute("data-state", "healthy");
+  await dashboard.expectHealthy();
   await expect(page.getByTestId("partition")).toBeHidden();
   await cluster.waitForMembers();
 });
@@ -55,6 +71,10 @@ test("draining a node moves its tasks", async ({ dashboard, page, cluster }) => 
   await dashboard.open();
   await page.getByRole("link", { name: "n2", exact: true }).click();
   await expect(dashboard.rows("Tasks")).toHaveCount(1);
+  // The agents offer 8 GiB to tasks, whatever the host has.
+  const memory = (group: string) => page.getByTestId(group).getByLabel("Memory");
+  await expect(memory("reserved")).toHaveAttribute("max", String(8 * 2 ** 30));
+  await expect(memory("usage")).toHaveAttribute("max", String(totalmem()));
   await dashboard.act("drain");
   await expect(dashboard.rows("Tasks")).toHaveCount(0);
   await dashboard.act("uncordon");

@@ -214,6 +214,7 @@ test("a job is listed with its network, ingress port and route", async ({
   await dashboard.go("/networks");
   await dashboard.rows().filter({ hasText: "backend" }).getByRole("link", { name: "api" }).click();
   await expect(page.getByRole("heading", { level: 1 })).toHaveText("api");
+  await expect(page.locator(".facts")).toContainText(/shop\/api:1.*18080 → 80.*shop\.example\/v2/);
 
   await cluster.n1.cli(["rm", "api"]);
   await cluster.n1.cli(["network", "rm", "backend"]);
@@ -264,13 +265,16 @@ test("every page shows the error of a failing request", async ({ dashboard, page
     "frameworks",
     "networks",
     "volumes",
+    "backups",
     "images",
     "secrets",
     "conflicts",
     "events",
   ]) {
     await dashboard.go(`/${path}`);
-    await expect(page.locator("[data-code=internal]"), path).toBeVisible();
+    await expect(page.locator("[data-code=internal]").first(), path).toBeVisible();
   }
+  await dashboard.go("/");
+  await expect(dashboard.health).toHaveAttribute("data-state", "unknown");
   await dashboard.audit("failing");
 });

@@ -16,7 +16,11 @@ test("a viewer sees no controls, and the agent refuses its changes", async ({
     "/",
     "/nodes/n2",
     "/jobs",
+    "/jobs?project=shop",
     "/deploy",
+    "/secrets",
+    "/jobs/web/history",
+    "/jobs/web/specification",
     "/jobs/web/terminal",
     "/jobs/web/logs",
   ]) {

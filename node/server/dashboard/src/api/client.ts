@@ -1,7 +1,7 @@
 // Sends requests with the bearer token, and turns every failure into an `ApiError`.
 
 import { Store } from "../store";
-import type { Problem } from "./types";
+import type { Failure } from "./types";
 
 const TOKEN_KEY = "starling.token";
 
@@ -12,15 +12,15 @@ token.subscribe((value) =>
 );
 
 /** Why the last login failed or ended. */
-export const loginError = new Store<Problem | undefined>(undefined);
+export const loginError = new Store<Failure | undefined>(undefined);
 
 export class ApiError extends Error {
   /** `status` is 0 if no response arrived. */
   constructor(
     readonly status: number,
-    readonly problem: Problem,
+    readonly failure: Failure,
   ) {
-    super(problem.message);
+    super(failure.message);
   }
 
   /** `starling ui` answers 502 while its agent is down. */
@@ -35,7 +35,14 @@ export class ApiError extends Error {
   }
 }
 
-interface RequestOptions {
+/** Invalid form input that the dashboard rejects without a request. */
+export class InputError extends ApiError {
+  constructor(message: string, why: string) {
+    super(400, { code: "bad_input", message, why: [why] });
+  }
+}
+
+export interface RequestOptions {
   method?: "GET" | "POST" | "DELETE";
   body?: unknown;
   /** Sends no token. */
@@ -53,14 +60,14 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   const response = await fetch(path, init);
   if (response.ok) return response;
 
-  const reply: { error?: Problem } | null = await response.json().catch(() => null);
-  const problem = reply?.error ?? { code: "http", message: `HTTP status ${response.status}` };
+  const reply: { error?: Failure } | null = await response.json().catch(() => null);
+  const failure = reply?.error ?? { code: "http", message: `HTTP status ${response.status}` };
   // A late reply to an earlier login must not end the current one.
   if (response.status === 401 && bearer && bearer === token.value) {
-    loginError.set(problem);
+    loginError.set(failure);
     token.set(null);
   }
-  throw new ApiError(response.status, problem);
+  throw new ApiError(response.status, failure);
 }
 
 export async function get<T>(path: string, signal?: AbortSignal): Promise<T> {
@@ -71,6 +78,6 @@ export async function post<T>(path: string, body?: unknown): Promise<T> {
   return (await send(`/v1${path}`, { method: "POST", body })).json();
 }
 
-export async function remove(path: string): Promise<void> {
-  await send(`/v1${path}`, { method: "DELETE" });
+export async function remove<T>(path: string): Promise<T> {
+  return (await send(`/v1${path}`, { method: "DELETE" })).json();
 }

@@ -1,11 +1,11 @@
-// Keeps the reply of a GET request current.
+// Keeps the reply of a read request current.
 //
 // Listings run on the agent's event loop and compete with scheduling. So a hidden tab sends
 // nothing, and a request that is slow to answer is repeated less often.
 
 import { useEffect, useState } from "preact/hooks";
 import { Store, useStore } from "../store";
-import { ApiError, get } from "./client";
+import { ApiError, type RequestOptions, send } from "./client";
 
 export const POLL_MS = 2000;
 const BACKOFF_MAX_MS = 15_000;
@@ -43,8 +43,14 @@ export interface Resource<T> {
   error?: ApiError;
 }
 
-/** Polls `/v1${path}`. Without a path, loads nothing. */
-export function usePoll<T>(path: string | undefined, intervalMs = POLL_MS): Resource<T> {
+type PollRequest = Pick<RequestOptions, "method" | "body"> & { timeoutMs?: number };
+
+/** Polls `/v1${path}`. Without a path, loads nothing. `request` must be a stable object. */
+export function usePoll<T>(
+  path: string | undefined,
+  intervalMs = POLL_MS,
+  request?: PollRequest,
+): Resource<T> {
   const [state, setState] = useState<Resource<T> & { path?: string }>({});
   const isVisible = useStore(visible);
   const currentRevision = useStore(revision);
@@ -61,10 +67,9 @@ export function usePoll<T>(path: string | undefined, intervalMs = POLL_MS): Reso
         const started = performance.now();
         let elapsedMs = 0;
         try {
-          const data = await get<T>(
-            path,
-            AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
-          );
+          const timeout = AbortSignal.timeout(request?.timeoutMs ?? TIMEOUT_MS);
+          const options = { ...request, signal: AbortSignal.any([signal, timeout]) };
+          const data: T = await (await send(`/v1${path}`, options)).json();
           elapsedMs = performance.now() - started;
           if (!signal.aborted) setState({ path, data, loadedAt: Date.now() });
         } catch (cause) {
@@ -80,7 +85,7 @@ export function usePoll<T>(path: string | undefined, intervalMs = POLL_MS): Reso
       }
     })();
     return () => controller.abort();
-  }, [path, intervalMs, isVisible, currentRevision]);
+  }, [path, intervalMs, request, isVisible, currentRevision]);
 
   return state.path === path ? state : {};
 }

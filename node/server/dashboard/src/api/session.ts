@@ -17,6 +17,11 @@ export function useHasRole(role: Role): boolean {
   return ROLES.indexOf(identity.role) >= ROLES.indexOf(role);
 }
 
+/** The namespace to which the caller is confined, if any. */
+export function useNamespace(): string | undefined {
+  return useContext(IdentityContext)?.namespace ?? undefined;
+}
+
 export function logIn(secret: string): void {
   loginError.set(undefined);
   token.set(secret);
@@ -35,6 +40,6 @@ export async function redeemLoginLink(): Promise<void> {
     const response = await send("/ui/session", { method: "POST", body: { code }, anonymous: true });
     logIn((await response.json()).token);
   } catch (error) {
-    loginError.set(ApiError.from(error).problem);
+    loginError.set(ApiError.from(error).failure);
   }
 }

@@ -8,11 +8,25 @@ export interface Identity {
   namespace: string | null;
 }
 
-export interface Problem {
+/** The `error` of a failed request. */
+export interface Failure {
   code: string;
   message: string;
   why?: string[];
   hint?: string | null;
+}
+
+export interface Problem {
+  code: string;
+  severity: "critical" | "warning";
+  subject: string;
+  /** The job's id. */
+  job?: string;
+  /** The node's name. */
+  node?: string;
+  since: number;
+  cause: string;
+  hint: string;
 }
 
 export interface Page<T> {
@@ -36,10 +50,8 @@ export interface Status {
   cluster_capacity: Resources;
   cluster_free: Resources;
   jobs_live: number;
-  jobs_pending: number;
   tasks_running: number;
   warnings: string[];
-  doubted?: Record<string, unknown>;
   removed?: { by: { name: string } };
 }
 
@@ -61,6 +73,17 @@ export interface ClusterNode {
   round_trip_us?: number;
 }
 
+export interface HostUsage {
+  /** The node's id. */
+  node: string;
+  cpu_milli: number;
+  cpu_used_milli: number;
+  memory_bytes: number;
+  memory_used_bytes: number;
+  disk_bytes: number;
+  disk_used_bytes: number;
+}
+
 export interface Job {
   id: string;
   name: string;
@@ -70,7 +93,9 @@ export interface Job {
   state: "pending" | "running" | "succeeded" | "failed" | "stopped" | "scheduled";
   wanted: number;
   running: number;
+  ready?: number;
   unhealthy: number;
+  restarting: number;
   succeeded: number;
   failed: number;
   priority: number;
@@ -81,8 +106,47 @@ export interface Job {
   updating?: { updated: number; waits_for?: string; stuck?: boolean; held?: boolean };
 }
 
+export interface ImageSpec {
+  name: string;
+  id?: string;
+  pull?: string;
+  platform?: string;
+}
+
+export interface ContainerSpec {
+  root: { image?: ImageSpec; path?: string };
+  ports?: Port[];
+  mounts?: { volume?: { name: string; target: string } }[];
+  networking?: {
+    ingress?: { published: number; target: number; udp: boolean }[];
+    routes?: Omit<HttpRoute, "tls">[];
+  };
+}
+
+export interface TaskSpec {
+  run: { container?: ContainerSpec };
+  env?: Record<string, string>;
+  has_image_volumes?: boolean;
+}
+
+export interface JobSpec {
+  global?: boolean;
+  groups: { tasks: TaskSpec[] }[];
+}
+
+export interface JobVersion {
+  version: number;
+  current: boolean;
+  node?: string;
+  /** Its image or command. */
+  runs: string;
+  replicas: number;
+  changes: string[];
+}
+
 export interface JobDetail extends Job {
-  spec?: { global?: boolean };
+  spec?: JobSpec;
+  generation?: object;
   /** The previous specification, which a rollback restores. */
   before?: object;
 }
@@ -91,6 +155,12 @@ export interface Slot {
   job: string;
   group: string;
   index: number;
+}
+
+export interface Port {
+  host: number;
+  container: number;
+  udp: boolean;
 }
 
 export interface Task {
@@ -105,7 +175,9 @@ export interface Task {
   epoch: number;
   health?: { state: string };
   older?: boolean;
-  ports?: { host: number; container: number; udp: boolean }[];
+  ports?: Port[];
+  /** Why it last restarted. */
+  last_end?: { exit_code: number; cause: { kind: string }; detail: string; at: number };
 }
 
 export interface Usage {
@@ -139,17 +211,23 @@ export interface Accepted {
   job: string;
   durable: "local" | "replicated" | "not-replicated";
   notices?: string[];
+  warnings?: string[];
 }
 
 export interface JobReport {
   name: string;
   job: string | null;
   done: "started" | "updated" | "unchanged" | "failed" | null;
-  error: Problem | null;
+  error: Failure | null;
   blocked_by: string | null;
   accepted: Accepted | null;
   changes: { field: string; from: unknown; to: unknown }[];
   forecast: { places: Record<string, number>; open: number; declines: NodeReason[] } | null;
+}
+
+export interface ApplyReport {
+  items: JobReport[];
+  warnings?: string[];
 }
 
 export interface Framework {
@@ -170,7 +248,11 @@ export interface VolumeCopy {
   id: string;
   node: string;
   state: "current" | "diverged" | "moving" | "missing";
-  mirror?: { state: "primary" | "in-sync" | "syncing" | "stale" | "diverged" };
+  mirror?: {
+    state: "primary" | "in-sync" | "syncing" | "stale" | "diverged";
+    percent: number | null;
+  };
+  error?: string | null;
   reachable: boolean;
   moving_to: string | null;
   bytes: number | null;
@@ -184,6 +266,23 @@ export interface Volume {
   conflict: boolean;
   used_by: string[];
   copies: VolumeCopy[];
+  replication?: { copies: number; size: number; automatic_failover: boolean };
+}
+
+export interface BackupStatus {
+  configured: boolean;
+  schedule?: string;
+  /** The name of the node that runs a backup now. */
+  running?: string;
+  last_complete?: number;
+  next?: number;
+}
+
+export interface Backup {
+  id: string;
+  time: number;
+  cluster: string;
+  state: "complete" | "partial";
 }
 
 export interface Network {

@@ -4,12 +4,14 @@ import type { ComponentChildren, VNode } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError } from "../api/client";
 import { refreshAll } from "../api/poll";
-import type { Problem } from "../api/types";
+import type { Failure } from "../api/types";
 import { ErrorBox } from "./feedback";
 
 interface ActionProps {
   name: string;
   label: string;
+  /** The label of the dialog's submit button, if it differs. */
+  confirmLabel?: string;
   title: string;
   destructive?: boolean;
   /** The consequences, and any form fields. */
@@ -39,21 +41,21 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const titleId = useId();
   const [isBusy, setBusy] = useState(false);
-  const [problem, setProblem] = useState<Problem>();
+  const [failure, setFailure] = useState<Failure>();
   const [result, setResult] = useState<VNode>();
   useLayoutEffect(() => dialog.current?.showModal(), []);
 
   async function submit(form: HTMLFormElement) {
     if (isBusy || result) return;
     setBusy(true);
-    setProblem(undefined);
+    setFailure(undefined);
     try {
       const shown = await props.run(new FormData(form));
       if (shown) setResult(shown);
       else dialog.current?.close();
       refreshAll();
     } catch (error) {
-      setProblem(ApiError.from(error).problem);
+      setFailure(ApiError.from(error).failure);
     } finally {
       setBusy(false);
     }
@@ -69,8 +71,13 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
       >
         <h2 id={titleId}>{props.title}</h2>
         {result ?? props.children}
-        {problem && <ErrorBox problem={problem} />}
+        {failure && <ErrorBox failure={failure} />}
         <div class="actions">
+          {isBusy && (
+            <span class="muted" role="status">
+              Working…
+            </span>
+          )}
           <button type="button" name="cancel" onClick={() => dialog.current?.close()}>
             {result ? "Close" : "Cancel"}
           </button>
@@ -80,7 +87,7 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
               class={props.destructive ? "primary destructive" : "primary"}
               aria-disabled={isBusy}
             >
-              {props.label}
+              {props.confirmLabel ?? props.label}
             </button>
           )}
         </div>

@@ -3,10 +3,22 @@
 export type Tone = "good" | "warn" | "bad" | "neutral";
 
 const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
-  good: ["ready", "running", "succeeded", "healthy", "connected", "current", "direct"],
+  good: [
+    "ready",
+    "running",
+    "succeeded",
+    "healthy",
+    "connected",
+    "current",
+    "direct",
+    "primary",
+    "in-sync",
+    "complete",
+  ],
   warn: [
     ...["pending", "starting", "stopping", "restarting", "paused", "updating", "moving"],
     ...["suspect", "cordoned", "draining", "disconnected", "relayed", "not ready"],
+    ...["syncing", "stale", "partial"],
   ],
   bad: [
     "failed",

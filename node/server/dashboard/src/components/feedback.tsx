@@ -2,25 +2,25 @@
 
 import type { ComponentChildren } from "preact";
 import type { Resource } from "../api/poll";
-import type { Problem } from "../api/types";
+import type { Failure } from "../api/types";
 
 /** The agent's messages put commands between backticks. */
-function withCode(text: string) {
+export function withCode(text: string) {
   return text
     .split(/`([^`]+)`/)
     .map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
 }
 
-export function ErrorBox({ problem }: { problem: Problem }) {
+export function ErrorBox({ failure }: { failure: Failure }) {
   return (
-    <div class="notice bad" role="alert" data-code={problem.code}>
-      <strong>Error: {problem.message}</strong>
-      {problem.why?.map((cause) => (
+    <div class="notice bad" role="alert" data-code={failure.code}>
+      <strong>Error: {failure.message}</strong>
+      {failure.why?.map((cause) => (
         <p key={cause} class="preserve">
           {cause}
         </p>
       ))}
-      {problem.hint && <p>Hint: {withCode(problem.hint)}</p>}
+      {failure.hint && <p>Hint: {withCode(failure.hint)}</p>}
     </div>
   );
 }
@@ -43,7 +43,7 @@ export function Loaded<T>({ resource: { data, error }, children }: LoadedProps<T
   const hasData = data !== undefined;
   return (
     <>
-      {error && !(hasData && error.isOffline) && <ErrorBox problem={error.problem} />}
+      {error && !(hasData && error.isOffline) && <ErrorBox failure={error.failure} />}
       {hasData && children(data)}
       {!hasData && !error && (
         <p class="empty" aria-busy="true">

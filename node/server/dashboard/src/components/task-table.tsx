@@ -31,6 +31,16 @@ function details(task: Task): string {
   return [task.detail, task.older && "previous version", ...ports].filter(Boolean).join("; ");
 }
 
+function LastEnd({ task: { last_end: end, detail } }: { task: Task }) {
+  // The details of a task that waits for its restart already give the reason.
+  if (!end || (end.detail && end.detail === detail)) return null;
+  return (
+    <p data-last-end={end.cause.kind}>
+      Last restart {format.ago(end.at)}: {end.detail || `exit code ${end.exit_code}`}
+    </p>
+  );
+}
+
 export function TaskTable({ tasks }: { tasks: Task[] }) {
   const canOpenTerminal = useHasRole("deployer");
   return (
@@ -45,7 +55,12 @@ export function TaskTable({ tasks }: { tasks: Task[] }) {
         Node: (task) => task.node && <a href={href(["nodes", task.node])}>{task.node_name}</a>,
         Since: (task) => format.ago(task.since),
         Restarts: (task) => task.restarts,
-        Details: (task) => <div class="wrap">{details(task)}</div>,
+        Details: (task) => (
+          <div class="wrap">
+            {details(task) || null}
+            <LastEnd task={task} />
+          </div>
+        ),
         Open: (task) => (
           <span class="inline">
             {task.node ? (

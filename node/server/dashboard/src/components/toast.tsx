@@ -1,11 +1,17 @@
 // Reports the result of an action. It lives in the shell, so it outlasts the action's button.
 
 import { useEffect } from "preact/hooks";
+import type { Accepted } from "../api/types";
 import { Store, useStore } from "../store";
 
 const SHOWN_MS = 6000;
 
 const toast = new Store<{ message: string; warnings: string[] } | undefined>(undefined);
+
+export function warningsOf({ durable, notices = [], warnings = [] }: Accepted): string[] {
+  const atRisk = "no other node has stored this change yet; it is lost if this node fails";
+  return [...(durable === "not-replicated" ? [atRisk] : []), ...warnings, ...notices];
+}
 
 /** A toast with warnings stays until it is dismissed. */
 export function notify(message: string, warnings: string[] = []): void {

@@ -4,9 +4,9 @@ import type { JobReport } from "../api/types";
 import { Badge, type Tone } from "../components/badge";
 import { ErrorBox, Warning } from "../components/feedback";
 import { Table } from "../components/table";
+import { warningsOf } from "../components/toast";
 import * as format from "../format";
 import { href } from "../router";
-import { warningsOf } from "./job/actions";
 
 const OUTCOMES: Record<JobReport["done"] & string, { diff: string; apply: string; tone: Tone }> = {
   started: { diff: "will start", apply: "started", tone: "good" },
@@ -48,7 +48,7 @@ export function ReportCard({ report, step }: { report: JobReport; step: "diff" |
         <h3>{report.job ? <a href={href(["jobs", report.job])}>{report.name}</a> : report.name}</h3>
         <Badge state={outcome?.[step] ?? "refused"} tone={outcome?.tone ?? "bad"} />
       </header>
-      {report.error && <ErrorBox problem={report.error} />}
+      {report.error && <ErrorBox failure={report.error} />}
       {report.blocked_by && <p>It depends on {report.blocked_by}, which was refused.</p>}
       {report.done === "failed" && (
         <p>This job already ran and failed. Open it to start it again.</p>

@@ -3,10 +3,13 @@
 import { useState } from "preact/hooks";
 import { ApiError, post } from "../api/client";
 import { useHasRole } from "../api/session";
-import type { JobReport, Page, Problem } from "../api/types";
-import { Empty, ErrorBox } from "../components/feedback";
+import type { ApplyReport, Failure } from "../api/types";
+import { Empty, ErrorBox, withCode } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { Sliced } from "../components/paged";
+import * as format from "../format";
+import { useRoute } from "../router";
+import { parseVariables } from "../variables";
 import { ReportCard } from "./deploy-report";
 
 const EXAMPLE = `[web]
@@ -16,29 +19,60 @@ publish = ["80"]`;
 
 type Step = "diff" | "apply";
 
-/** The reply for one version of the file. It is hidden as soon as the file is edited. */
-interface Outcome {
+interface Draft {
   file: string;
-  step: Step;
-  items?: JobReport[];
-  problem?: Problem;
+  project: string;
+  variables: string;
 }
 
-function DeployForm() {
-  const [file, setFile] = useState("");
+/** The reply for one draft. It is hidden as soon as a field is edited. */
+interface Outcome extends Partial<ApplyReport> {
+  draft: Draft;
+  step: Step;
+  failure?: Failure;
+}
+
+function requestOf({ file, project, variables }: Draft): object {
+  return {
+    file,
+    project: project.trim() || undefined,
+    variables: variables.trim() ? parseVariables(variables) : undefined,
+  };
+}
+
+function Warnings({ warnings = [] }: { warnings?: string[] }) {
+  if (warnings.length === 0) return null;
+  return (
+    <div class="notice warn" data-testid="warnings">
+      <strong>{format.count(warnings.length, "warning")}</strong>
+      {warnings.map((warning, index) => (
+        <p key={index}>{withCode(warning)}</p>
+      ))}
+    </div>
+  );
+}
+
+function DeployForm({ project }: { project: string }) {
+  const [draft, setDraft] = useState<Draft>({ file: "", project, variables: "" });
   const [isBusy, setBusy] = useState(false);
   const [latest, setLatest] = useState<Outcome>();
-  const outcome = latest?.file === file ? latest : undefined;
+  const outcome = latest?.draft === draft ? latest : undefined;
   const canApply = !isBusy && outcome?.step === "diff" && !!outcome.items?.some((it) => it.done);
+  const field = (name: keyof Draft) => ({
+    name,
+    value: draft[name],
+    spellcheck: false,
+    onInput: ({ currentTarget: { value } }: { currentTarget: { value: string } }) =>
+      setDraft((old) => ({ ...old, [name]: value })),
+  });
 
   async function run(step: Step) {
     if (isBusy) return;
     setBusy(true);
     try {
-      const { items } = await post<Page<JobReport>>(`/${step}`, { file });
-      setLatest({ file, step, items });
+      setLatest({ draft, step, ...(await post<ApplyReport>(`/${step}`, requestOf(draft))) });
     } catch (error) {
-      setLatest({ file, step, problem: ApiError.from(error).problem });
+      setLatest({ draft, step, failure: ApiError.from(error).failure });
     } finally {
       setBusy(false);
     }
@@ -46,6 +80,12 @@ function DeployForm() {
 
   return (
     <>
+      {project && (
+        <p class="muted">
+          The cluster does not store Compose files. Paste the edited file of {project} and its
+          variables; only changed services are replaced.
+        </p>
+      )}
       <form
         class="card"
         onSubmit={(event) => {
@@ -55,16 +95,18 @@ function DeployForm() {
       >
         <label>
           Job file (TOML or JSON), Compose file or Marathon app
-          <textarea
-            name="file"
-            rows={14}
-            required
-            spellcheck={false}
-            placeholder={EXAMPLE}
-            value={file}
-            onInput={(event) => setFile(event.currentTarget.value)}
-          />
+          <textarea {...field("file")} rows={12} required placeholder={EXAMPLE} />
         </label>
+        <div class="compose-options">
+          <label>
+            Compose project name (default: the file's name field)
+            <input {...field("project")} autocomplete="off" />
+          </label>
+          <label>
+            Compose variables, one NAME=value per line
+            <textarea {...field("variables")} rows={3} autocomplete="off" />
+          </label>
+        </div>
         <div class="toolbar">
           <button type="submit" name="plan" aria-disabled={isBusy}>
             Show plan
@@ -83,10 +125,11 @@ function DeployForm() {
           </span>
         </div>
       </form>
-      {outcome?.problem && <ErrorBox problem={outcome.problem} />}
+      {outcome?.failure && <ErrorBox failure={outcome.failure} />}
       {outcome?.items && (
         <section class="stack" aria-live="polite" data-testid={outcome.step}>
           <h2>{outcome.step === "diff" ? "Plan" : "Result"}</h2>
+          <Warnings warnings={outcome.warnings} />
           <Sliced items={outcome.items}>
             {(items) =>
               items.map((it) => <ReportCard key={it.name} report={it} step={outcome.step} />)
@@ -99,10 +142,15 @@ function DeployForm() {
 }
 
 export function DeployPage() {
+  const project = useRoute().query.get("project") ?? "";
   return (
     <>
       <PageHeader title="Deploy" />
-      {useHasRole("deployer") ? <DeployForm /> : <Empty>Your role cannot deploy jobs.</Empty>}
+      {useHasRole("deployer") ? (
+        <DeployForm key={project} project={project} />
+      ) : (
+        <Empty>Your role cannot deploy jobs.</Empty>
+      )}
     </>
   );
 }

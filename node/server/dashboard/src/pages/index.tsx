@@ -5,6 +5,7 @@ import type { Status } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { useRoute } from "../router";
+import { BackupsPage } from "./backups";
 import { ConflictsPage } from "./conflicts";
 import { DeployPage } from "./deploy";
 import { EventsPage } from "./events";
@@ -33,6 +34,8 @@ export function CurrentPage({ status }: { status: Resource<Status> }) {
       return <NetworksPage />;
     case "volumes":
       return <VolumesPage />;
+    case "backups":
+      return <BackupsPage />;
     case "images":
       return <ImagesPage />;
     case "secrets":

@@ -1,7 +1,7 @@
 // The list of jobs, grouped by Compose project.
 
 import { Fragment } from "preact";
-import { useHasRole } from "../api/session";
+import { useHasRole, useNamespace } from "../api/session";
 import type { Job } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
@@ -10,16 +10,17 @@ import { Table } from "../components/table";
 import * as format from "../format";
 import { href, updateQuery, useRoute } from "../router";
 import { JobBadges, progressText } from "./job/summary";
+import { PROJECT_LABEL, ProjectActions, ProjectLink, projectOf } from "./project";
 
-const PROJECT_LABEL = "com.docker.compose.project";
 const SERVICE_LABEL = "com.docker.compose.service";
 
 /** Jobs outside a project come first, under the empty name. */
 function byProject(jobs: Job[]): [string, Job[]][] {
   const groups = new Map<string, Job[]>();
   for (const job of jobs) {
-    const project = job.labels?.[PROJECT_LABEL] ?? "";
-    groups.set(project, [...(groups.get(project) ?? []), job]);
+    const project = projectOf(job);
+    const name = project ? format.qualifiedName(project) : "";
+    groups.set(name, [...(groups.get(name) ?? []), job]);
   }
   return [...groups].sort(([a], [b]) => a.localeCompare(b));
 }
@@ -54,16 +55,32 @@ function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
   );
 }
 
+function ProjectHeading({ jobs: [first], all }: { jobs: Job[]; all: boolean }) {
+  const project = first && projectOf(first);
+  if (!project) return null;
+  return (
+    <h2>
+      Project <ProjectLink project={project} query={{ all }} />
+    </h2>
+  );
+}
+
 export function JobsPage() {
   const { query } = useRoute();
   const canDeploy = useHasRole("deployer");
-  const [search, project] = [query.get("search") ?? "", query.get("project")];
+  const ownNamespace = useNamespace() ?? "default";
+  const [search, name] = [query.get("search") ?? "", query.get("project")];
+  const project = name ? { name, namespace: query.get("namespace") ?? ownNamespace } : undefined;
   const all = query.has("all");
-  const labels = project ? `${PROJECT_LABEL}=${project}` : undefined;
+  const labels = project && `${PROJECT_LABEL}=${project.name}`;
+  // Projects in different namespaces can have the same name.
+  const groupsOf = (jobs: Job[]) =>
+    byProject(jobs.filter((job) => !project || job.namespace === project.namespace));
   return (
     <>
-      <PageHeader title={project ? `Project ${project}` : "Jobs"}>
-        {canDeploy && (
+      <PageHeader title={project ? `Project ${format.qualifiedName(project)}` : "Jobs"}>
+        {canDeploy && project && <ProjectActions project={project} />}
+        {canDeploy && !project && (
           <a class="button primary" href={href(["deploy"])}>
             Deploy
           </a>
@@ -88,16 +105,12 @@ export function JobsPage() {
       </div>
       <Paged<Job> path={["jobs"]} query={{ all, search, labels }}>
         {(jobs) =>
-          jobs.length === 0 ? (
+          groupsOf(jobs).length === 0 ? (
             <Empty>{search || project ? "No jobs match." : "No jobs."}</Empty>
           ) : (
-            byProject(jobs).map(([name, members]) => (
+            groupsOf(jobs).map(([name, members]) => (
               <Fragment key={name}>
-                {name && !project && (
-                  <h2>
-                    Project <a href={href(["jobs"], { project: name, all })}>{name}</a>
-                  </h2>
-                )}
+                {!project && <ProjectHeading jobs={members} all={all} />}
                 <JobTable project={name} jobs={members} />
               </Fragment>
             ))

@@ -7,7 +7,7 @@ import { Logo, PageHeader } from "../components/layout";
 import { useStore } from "../store";
 
 export function LoginPage() {
-  const problem = useStore(loginError);
+  const failure = useStore(loginError);
   return (
     <main class="login">
       <form
@@ -20,7 +20,7 @@ export function LoginPage() {
         <Logo />
         <PageHeader title="Log in" />
         {/* The agent's hint is for API clients. The text below the form replaces it. */}
-        {problem && <ErrorBox problem={{ ...problem, hint: null }} />}
+        {failure && <ErrorBox failure={{ ...failure, hint: null }} />}
         <label>
           API token
           {/* A header cannot carry other characters. */}

@@ -6,13 +6,15 @@ import { useHasRole } from "../api/session";
 import type { ClusterNode, Page, Task } from "../api/types";
 import { Action } from "../components/action";
 import { Empty, Loaded } from "../components/feedback";
+import { NodeResources, useHostUsage } from "../components/host-usage";
 import { Facts, Labels, PageHeader } from "../components/layout";
 import { Paged } from "../components/paged";
+import { RelatedProblems } from "../components/problems";
 import { TaskTable } from "../components/task-table";
 import { notify } from "../components/toast";
 import * as format from "../format";
 import { url } from "../router";
-import { NodeBadges, NodeCapacity } from "./overview/node-card";
+import { NodeBadges } from "./overview/node-card";
 
 function NodeActions({ node }: { node: ClusterNode }) {
   async function update(change: object, result: string): Promise<undefined> {
@@ -56,6 +58,7 @@ function NodeActions({ node }: { node: ClusterNode }) {
 
 export function NodePage({ id }: { id: string }) {
   const isAdmin = useHasRole("admin");
+  const usageOf = useHostUsage();
   // `/nodes/ID` dials the node, which is slow in a partition, and refuses namespaced tokens.
   const resource = usePoll<Page<ClusterNode>>("/nodes?all=true");
   const node = resource.data?.items.find((it) => it.id === id || it.name === id);
@@ -70,9 +73,10 @@ export function NodePage({ id }: { id: string }) {
             <Empty>The cluster has no such node.</Empty>
           ) : (
             <>
+              <RelatedProblems matches={(problem) => problem.node === node.name} />
               <div class="cards wide">
                 <div class="card">
-                  <NodeCapacity node={node} />
+                  <NodeResources node={node} usage={usageOf(node)} />
                 </div>
                 <div class="card">
                   <Facts

@@ -1,4 +1,4 @@
-// Volumes with their home nodes and sizes.
+// Volumes with the node, state and size of each copy.
 
 import type { ComponentChildren } from "preact";
 import { usePoll } from "../api/poll";
@@ -8,24 +8,63 @@ import { Loaded } from "../components/feedback";
 import { JobLinks } from "../components/job-links";
 import { PageHeader } from "../components/layout";
 import { Sliced } from "../components/paged";
+import { RelatedProblems } from "../components/problems";
 import { Table } from "../components/table";
 import * as format from "../format";
+import { href } from "../router";
 
-/** Measuring sizes reads every volume's directory tree. */
-const VOLUMES_POLL_MS = 30_000;
+/** Measuring sizes reads every volume's directory tree, so the states are polled separately. */
+const SIZES_POLL_MS = 30_000;
+
+const copyKey = (copy: VolumeCopy) => `${copy.node}/${copy.id}`;
 
 const perCopy = (render: (copy: VolumeCopy) => ComponentChildren) => (volume: Volume) =>
   volume.copies.map((copy) => (
-    <div class="copy" key={`${copy.node}/${copy.id}`}>
+    <div class="copy" key={copyKey(copy)}>
       {render(copy)}
     </div>
   ));
 
+function CopyState({ copy: { reachable, mirror, state } }: { copy: VolumeCopy }) {
+  return (
+    <span class="inline">
+      <Badge state={reachable ? (mirror?.state ?? state) : "unreachable"} />
+      {mirror?.percent != null && `${mirror.percent}%`}
+    </span>
+  );
+}
+
+function Details({ volume: { replication, copies } }: { volume: Volume }) {
+  return (
+    <div class="wrap">
+      {replication && (
+        <p>
+          {replication.copies} copies of {format.bytes(replication.size)};{" "}
+          {replication.automatic_failover ? "can fail over" : "cannot fail over"}
+        </p>
+      )}
+      {copies.map(
+        (copy) =>
+          copy.error && (
+            <p key={copyKey(copy)}>
+              {copy.node}: {copy.error}
+            </p>
+          ),
+      )}
+    </div>
+  );
+}
+
 export function VolumesPage() {
-  const volumes = usePoll<Page<Volume>>("/volumes?sizes=true", VOLUMES_POLL_MS);
+  const volumes = usePoll<Page<Volume>>("/volumes");
+  const measured = usePoll<Page<Volume>>("/volumes?sizes=true", SIZES_POLL_MS).data?.items ?? [];
+  const sizes = new Map(
+    measured.flatMap((volume) => volume.copies).map((copy) => [copyKey(copy), copy.bytes]),
+  );
   return (
     <>
       <PageHeader title="Volumes" />
+      <RelatedProblems matches={({ code }) => code.startsWith("volume_")} />
       <Loaded resource={volumes}>
         {({ items }) => (
           <Sliced items={items}>
@@ -36,21 +75,26 @@ export function VolumesPage() {
                 empty="No volumes."
                 columns={{
                   Name: (volume) => (
-                    <span class="inline">
+                    <span class="inline wrap">
                       {format.qualifiedName(volume)}
                       {volume.cache && <Badge state="cache" />}
                       {volume.anonymous && <Badge state="anonymous" />}
                       {volume.conflict && <Badge state="conflict" />}
                     </span>
                   ),
-                  Home: perCopy(({ node, moving_to }) =>
-                    moving_to ? `${node} → ${moving_to}` : node,
-                  ),
-                  State: perCopy(({ reachable, mirror, state }) => (
-                    <Badge state={reachable ? (mirror?.state ?? state) : "unreachable"} />
+                  Copies: perCopy(({ node, moving_to }) => (
+                    <span class="inline">
+                      <a href={href(["nodes", node])}>{node}</a>
+                      {moving_to && <Badge state={`moving to ${moving_to}`} tone="warn" />}
+                    </span>
                   )),
-                  Size: perCopy(({ bytes }) => (bytes === null ? "unknown" : format.bytes(bytes))),
+                  State: perCopy((copy) => <CopyState copy={copy} />),
+                  Size: perCopy((copy) => {
+                    const bytes = sizes.get(copyKey(copy));
+                    return bytes == null ? "–" : format.bytes(bytes);
+                  }),
                   "Used by": (volume) => <JobLinks names={volume.used_by} />,
+                  Details: (volume) => <Details volume={volume} />,
                 }}
               />
             )}

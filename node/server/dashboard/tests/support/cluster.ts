@@ -1,10 +1,11 @@
 // Three agents. The tests open the dashboard of the first.
 
+import { execFileSync } from "node:child_process";
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect } from "@playwright/test";
-import type { ClusterNode, JobDetail, JobReport, Page, Task } from "../../src/api/types";
+import type { ClusterNode, JobDetail, JobReport, Page, Problem, Task } from "../../src/api/types";
 import { Agent } from "./agent";
 
 /** A service that runs a shell script and then sleeps. */
@@ -81,6 +82,18 @@ export class Cluster {
       return updating ? "updating" : state;
     };
     await until(progress).toBe("running");
+  }
+
+  /** Imports an image with this machine's `/bin/sleep`, its libraries and any other files. */
+  async importSleeper(name: string, ...files: string[]): Promise<void> {
+    const libraries = execFileSync("ldd", ["/bin/sleep"]).toString().match(/\/\S+/g) ?? [];
+    const paths = ["/bin/sleep", ...libraries, ...files].map((path) => path.slice(1));
+    const archive = execFileSync("tar", ["-ch", "-C", "/", ...paths], { maxBuffer: 2 ** 26 });
+    await this.n1.cli(["image", "import", "-", name], archive);
+  }
+
+  async problems(): Promise<Problem[]> {
+    return (await this.n1.api<Page<Problem>>("/problems")).items;
   }
 
   job(name: string): Promise<JobDetail> {

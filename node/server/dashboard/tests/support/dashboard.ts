@@ -4,6 +4,7 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { expect, type Locator, type Page } from "@playwright/test";
 import type Axe from "axe-core";
+import type { Problem } from "../../src/api/types";
 import type { Agent } from "./agent";
 
 const axe: typeof Axe = createRequire(import.meta.url)("axe-core");
@@ -20,6 +21,26 @@ export class Dashboard {
 
   get dialog(): Locator {
     return this.page.getByRole("dialog");
+  }
+
+  get health(): Locator {
+    return this.page.getByTestId("health");
+  }
+
+  problem(code: string): Locator {
+    return this.page.locator(`[data-problem=${code}]`);
+  }
+
+  /** The agents rightly warn if this machine's disk is nearly full. Nothing else may be listed. */
+  async expectHealthy(): Promise<void> {
+    await expect(async () => {
+      const { items } = await this.agent.api<{ items: Problem[] }>("/problems");
+      expect(items.filter(({ code }) => code !== "disk_filling")).toEqual([]);
+      expect(await this.page.locator("[data-problem]").count()).toBe(items.length);
+      expect(await this.health.getAttribute("data-state")).toBe(
+        items.length > 0 ? "warning" : "healthy",
+      );
+    }).toPass({ intervals: [200], timeout: 60_000 });
   }
 
   /** Logs in as an admin through `starling ui`. */
@@ -58,10 +79,20 @@ export class Dashboard {
   /** Opens an action's dialog, fills in its fields and confirms it. */
   async act(name: string, fields: Record<string, string> = {}): Promise<void> {
     await this.button(name).click();
+    await this.confirm(fields);
+  }
+
+  /** Fills in the open dialog and submits it. */
+  async submit(fields: Record<string, string> = {}): Promise<void> {
     for (const [field, value] of Object.entries(fields)) {
       await this.dialog.locator(`[name=${field}]`).fill(value);
     }
     await this.dialog.locator("[type=submit]").click();
+  }
+
+  /** Like `submit`, and expects the action to succeed. */
+  async confirm(fields: Record<string, string> = {}): Promise<void> {
+    await this.submit(fields);
     await expect(this.dialog).toBeHidden();
   }
 

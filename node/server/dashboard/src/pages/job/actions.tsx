@@ -1,17 +1,13 @@
-// Scale, restart, roll back, stop and start.
+// Edit, scale, restart, roll back, stop and start.
 
 import { post } from "../../api/client";
 import type { Accepted, JobDetail } from "../../api/types";
 import { Action } from "../../components/action";
-import { notify } from "../../components/toast";
+import { notify, warningsOf } from "../../components/toast";
 import * as format from "../../format";
 import { href, url } from "../../router";
+import { EditAction, isEditable } from "./edit";
 import { isActive } from "./summary";
-
-export function warningsOf({ durable, notices = [] }: Accepted): string[] {
-  const warning = "no other node has stored this change yet; it is lost if this node fails";
-  return durable === "not-replicated" ? [warning, ...notices] : notices;
-}
 
 export function JobActions({ job }: { job: JobDetail }) {
   const name = format.qualifiedName(job);
@@ -38,6 +34,7 @@ export function JobActions({ job }: { job: JobDetail }) {
   }
   return (
     <>
+      {isEditable(job) && <EditAction job={job} />}
       {isService && !job.spec?.global && (
         <Action
           name="scale"

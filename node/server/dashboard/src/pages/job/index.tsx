@@ -7,12 +7,16 @@ import type { JobDetail, Task } from "../../api/types";
 import { Empty, Loaded } from "../../components/feedback";
 import { PageHeader, Tabs } from "../../components/layout";
 import { Paged } from "../../components/paged";
+import { RelatedProblems } from "../../components/problems";
 import { TaskTable } from "../../components/task-table";
 import * as format from "../../format";
 import { href, updateQuery, url, useRoute } from "../../router";
 import { JobActions } from "./actions";
+import { EditSpecificationAction, isEditable } from "./edit";
+import { HistoryTab } from "./history";
 import { LogsTab } from "./logs";
 import { PlacementTab } from "./placement";
+import { RemoveAction } from "./remove";
 import { isActive, JobBadges, JobSummary } from "./summary";
 import { TerminalTab } from "./terminal";
 import { UsageTab } from "./usage";
@@ -39,8 +43,18 @@ function TasksTab({ job }: { job: JobDetail }) {
 }
 
 function SpecificationTab({ job }: { job: JobDetail }) {
+  const canEdit = useHasRole("deployer") && isEditable(job);
   if (!job.spec) return <Empty>The specification is not available.</Empty>;
-  return <pre class="card preserve">{JSON.stringify(job.spec, null, 2)}</pre>;
+  return (
+    <>
+      {canEdit && (
+        <div class="toolbar">
+          <EditSpecificationAction job={job} />
+        </div>
+      )}
+      <pre class="card preserve">{JSON.stringify(job.spec, null, 2)}</pre>
+    </>
+  );
 }
 
 const TABS: [label: string, content: ComponentType<{ job: JobDetail }>][] = [
@@ -48,6 +62,7 @@ const TABS: [label: string, content: ComponentType<{ job: JobDetail }>][] = [
   ["Logs", LogsTab],
   ["Usage", UsageTab],
   ["Placement", PlacementTab],
+  ["History", HistoryTab],
   ["Terminal", TerminalTab],
   ["Specification", SpecificationTab],
 ];
@@ -72,10 +87,12 @@ export function JobPage({ id, tab = "tasks" }: { id: string; tab?: string }) {
         badges={job && <JobBadges job={job} />}
       >
         {job && canChange && <JobActions job={job} />}
+        {job && canChange && <RemoveAction job={job} />}
       </PageHeader>
       <Loaded resource={resource}>
         {(job) => (
           <>
+            <RelatedProblems matches={(problem) => problem.job === job.id} />
             <JobSummary job={job} />
             <Tabs tabs={tabs} />
             <Content job={job} />

@@ -1,12 +1,14 @@
 // Live logs with search.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { usePoll } from "../../api/poll";
 import { useStream } from "../../api/stream";
-import type { Job } from "../../api/types";
+import type { ClusterNode, Job, Page, Task } from "../../api/types";
 import { Empty, Loaded } from "../../components/feedback";
 import { slotName } from "../../components/task-table";
 import * as format from "../../format";
-import { url } from "../../router";
+import { href, url } from "../../router";
+import { isUnreachable } from "../overview/node-card";
 import { LINES_MAX, LogBuffer, type LogLine } from "./log-buffer";
 import { isActive } from "./summary";
 import { TaskPicker, useSelectedTask, useTaskChoices } from "./task-picker";
@@ -23,7 +25,13 @@ function Highlighted({ text, pattern }: { text: string; pattern?: RegExp }) {
   return <>{parts.map((part, index) => (index % 2 ? <mark key={index}>{part}</mark> : part))}</>;
 }
 
-function LogView({ lines, search }: { lines: LogLine[]; search: string }) {
+interface LogViewProps {
+  search: string;
+  /** Shown if there is no output. */
+  empty: string;
+}
+
+function LogView({ lines, search, empty }: LogViewProps & { lines: LogLine[] }) {
   const view = useRef<HTMLDivElement>(null);
   const isAtEnd = useRef(true);
   useLayoutEffect(() => {
@@ -56,15 +64,34 @@ function LogView({ lines, search }: { lines: LogLine[]; search: string }) {
           </samp>
         </div>
       ))}
-      {shown.length === 0 && <p class="origin">{search ? "No lines match." : "No output yet."}</p>}
+      {shown.length === 0 && <p class="origin">{search ? "No lines match." : empty}</p>}
     </div>
   );
 }
 
-function LogStream(props: { path: string; search: string; lifetime: "finite" | "endless" }) {
+function LogStream(props: LogViewProps & { path: string; lifetime: "finite" | "endless" }) {
   const logs = useStream(props.path, createBuffer, props.lifetime);
   return (
-    <Loaded resource={logs}>{(lines) => <LogView lines={lines} search={props.search} />}</Loaded>
+    <Loaded resource={logs}>
+      {(lines) => <LogView lines={lines} search={props.search} empty={props.empty} />}
+    </Loaded>
+  );
+}
+
+/** The unreachable nodes that hold output of these tasks. */
+function useUnreachableNodes(tasks: Task[]): ClusterNode[] {
+  const nodes = usePoll<Page<ClusterNode>>("/nodes").data?.items ?? [];
+  return nodes.filter((node) => isUnreachable(node) && tasks.some((task) => task.node === node.id));
+}
+
+function UnreachableNotice({ node }: { node: ClusterNode }) {
+  return (
+    <p class="notice warn" data-testid="logs-unreachable">
+      <strong>
+        Node <a href={href(["nodes", node.id])}>{node.name}</a> is unreachable.
+      </strong>{" "}
+      The output of its tasks is stored there, and cannot be read until it returns.
+    </p>
   );
 }
 
@@ -79,8 +106,15 @@ export function LogsTab({ job }: { job: Job }) {
     tail,
   });
   const lifetime = job.kind === "service" && isActive(job) ? "endless" : "finite";
+  const unreachable = useUnreachableNodes(
+    tasks.filter((task) => !selected || slotName(task) === selected),
+  );
+  const empty = unreachable.length > 0 ? "No output from reachable nodes." : "No output yet.";
   return (
     <>
+      {unreachable.map((node) => (
+        <UnreachableNotice key={node.id} node={node} />
+      ))}
       <div class="toolbar">
         <TaskPicker tasks={tasks} selected={selected} none={canMerge ? "All tasks" : undefined} />
         <input
@@ -92,7 +126,7 @@ export function LogsTab({ job }: { job: Job }) {
         />
       </div>
       {canMerge || selected ? (
-        <LogStream key={path} path={path} search={search} lifetime={lifetime} />
+        <LogStream key={path} path={path} search={search} empty={empty} lifetime={lifetime} />
       ) : (
         <Empty>No task is selected.</Empty>
       )}

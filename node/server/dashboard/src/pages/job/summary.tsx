@@ -1,10 +1,12 @@
 // A job's state, replica counts and rollout progress.
 
-import type { Job } from "../../api/types";
+import type { Job, JobDetail } from "../../api/types";
 import { Badge } from "../../components/badge";
 import { Facts, Labels } from "../../components/layout";
 import { Meter } from "../../components/meter";
 import * as format from "../../format";
+import { ProjectLink, projectOf } from "../project";
+import { imagesOf, portsOf } from "./spec";
 
 export function isActive(job: Job): boolean {
   return job.state === "pending" || job.state === "running" || job.state === "scheduled";
@@ -13,7 +15,11 @@ export function isActive(job: Job): boolean {
 export function progressText(job: Job): string {
   if (job.schedule) return `cron ${job.schedule.cron}`;
   const [running, wanted] = [format.number(job.running), format.number(job.wanted)];
-  if (job.kind !== "batch") return `${running} of ${wanted} running`;
+  if (job.kind !== "batch") {
+    const ready = job.ready ?? job.running;
+    const text = `${format.number(ready)} of ${wanted} ready`;
+    return ready === job.running ? text : `${text}, ${running} running`;
+  }
   const parts = [
     `${format.number(job.succeeded)} of ${wanted} succeeded`,
     job.running > 0 && `${running} running`,
@@ -22,27 +28,51 @@ export function progressText(job: Job): string {
   return parts.filter(Boolean).join(", ");
 }
 
+/** The API calls a crash loop `pending`, and a job whose replicas all fail their checks `running`. */
+function displayState({ state, restarting, running, unhealthy }: Job): string {
+  if (state === "pending" && restarting > 0) return "restarting";
+  return state === "running" && unhealthy > 0 && unhealthy >= running ? "unhealthy" : state;
+}
+
 export function JobBadges({ job }: { job: Job }) {
+  const state = displayState(job);
   return (
     <span class="inline">
-      <Badge state={job.state} />
+      <Badge state={state} />
       {job.updating?.stuck ? (
         <Badge state="rollout stuck" tone="bad" />
       ) : (
         job.updating && <Badge state="updating" />
       )}
-      {job.unhealthy > 0 && <Badge state={`${job.unhealthy} unhealthy`} tone="bad" />}
+      {job.unhealthy > 0 && state !== "unhealthy" && (
+        <Badge state={`${job.unhealthy} unhealthy`} tone="bad" />
+      )}
     </span>
   );
 }
 
-export function JobSummary({ job }: { job: Job }) {
+function codeLines(texts: string[]) {
+  return (
+    texts.length > 0 &&
+    texts.map((text) => (
+      <div key={text}>
+        <code>{text}</code>
+      </div>
+    ))
+  );
+}
+
+export function JobSummary({ job }: { job: JobDetail }) {
+  const project = projectOf(job);
   const { updating } = job;
   const isBatch = job.kind === "batch";
   return (
     <div class="card">
       <Facts
         facts={{
+          Image: codeLines(imagesOf(job.spec)),
+          Ports: codeLines(portsOf(job.spec)),
+          Project: project && <ProjectLink project={project} />,
           Kind: job.kind,
           Namespace: job.namespace,
           Owner: job.owner,
@@ -57,7 +87,7 @@ export function JobSummary({ job }: { job: Job }) {
       {!job.schedule && (
         <Meter
           label={isBatch ? "Tasks" : "Replicas"}
-          value={isBatch ? job.succeeded + job.failed : job.running}
+          value={isBatch ? job.succeeded + job.failed : (job.ready ?? job.running)}
           max={job.wanted}
           text={progressText(job)}
           tone={job.failed > 0 ? "bad" : undefined}

@@ -1,33 +1,45 @@
-// The cluster's health in one line, and what this node cannot see.
+// The cluster's health and problems, and what this node cannot see.
 
-import type { Status } from "../../api/types";
-import { Warning } from "../../components/feedback";
+import { type Resource, usePoll } from "../../api/poll";
+import { useNamespace } from "../../api/session";
+import type { Page, Problem, Status } from "../../api/types";
+import { Loaded, Warning } from "../../components/feedback";
+import { ProblemList, SEVERITY_TONES } from "../../components/problems";
 import * as format from "../../format";
 
 const NAMED_NODES_MAX = 10;
 
-export function HealthLine({ status, isStale }: { status: Status; isStale: boolean }) {
-  const { heard, known, silent } = status.view;
-  const lost = new Set(silent.map(([name]) => name));
-  const suspects = Object.keys(status.doubted ?? {}).filter((name) => !lost.has(name)).length;
-  const isDegraded = heard < known || suspects > 0 || status.jobs_pending > 0 || !!status.removed;
-  const [state, tone] = isStale
-    ? ["unknown", "neutral"]
-    : isDegraded
-      ? ["degraded", "warn"]
-      : ["healthy", "good"];
+const TONES = { ...SEVERITY_TONES, healthy: "good", unknown: "neutral" } as const;
+
+function stateOf({ data, error }: Resource<Page<Problem>>): keyof typeof TONES {
+  if (!data || error) return "unknown";
+  // The agent lists critical problems first.
+  return data.items[0]?.severity ?? "healthy";
+}
+
+export function Health({ status }: { status?: Status }) {
+  const problems = usePoll<Page<Problem>>("/problems");
+  const namespace = useNamespace();
+  const state = stateOf(problems);
+  const total = problems.data?.items.length;
+  const found = total ? format.count(total, "problem") : "no problems";
   const facts = [
-    `${format.number(heard)} of ${format.count(known, "node")} reachable`,
-    suspects > 0 && `${suspects} suspect`,
-    format.count(status.jobs_live, "active job"),
-    status.jobs_pending > 0 && `${format.number(status.jobs_pending)} pending`,
-    `${format.count(status.tasks_running, "task")} running`,
+    state !== "unknown" && (namespace ? `${found} in ${namespace}` : found),
+    status &&
+      `${format.number(status.view.heard)} of ${format.count(status.view.known, "node")} reachable`,
+    status && format.count(status.jobs_live, "active job"),
+    status && `${format.count(status.tasks_running, "task")} running`,
   ];
   return (
-    <p class={`health notice ${tone}`} data-testid="health" data-state={state}>
-      <strong>{state}</strong>
-      <span>{facts.filter(Boolean).join(" · ")}</span>
-    </p>
+    <>
+      {(problems.data || problems.error) && (
+        <p class={`health notice ${TONES[state]}`} data-testid="health" data-state={state}>
+          <strong>{state}</strong>
+          <span>{facts.filter(Boolean).join(" · ")}</span>
+        </p>
+      )}
+      <Loaded resource={problems}>{({ items }) => <ProblemList problems={items} />}</Loaded>
+    </>
   );
 }
 

@@ -3,12 +3,12 @@
 import { type Resource, usePoll } from "../../api/poll";
 import { useHasRole } from "../../api/session";
 import type { ClusterNode, Page, Status, Task } from "../../api/types";
-import { Loaded } from "../../components/feedback";
+import { useHostUsage } from "../../components/host-usage";
 import { PageHeader } from "../../components/layout";
 import { Paged } from "../../components/paged";
 import * as format from "../../format";
 import { url } from "../../router";
-import { HealthLine } from "./health";
+import { Health } from "./health";
 import { InviteAction } from "./invite";
 import { Links } from "./links";
 import { NodeCard } from "./node-card";
@@ -32,6 +32,7 @@ function HostWarnings({ status: { name, warnings } }: { status: Status }) {
 
 export function OverviewPage({ status }: { status: Resource<Status> }) {
   const isAdmin = useHasRole("admin");
+  const usageOf = useHostUsage();
   const showsTasks = status.data && status.data.tasks_running <= TASKS_MAX;
   const tasks = usePoll<Page<Task>>(showsTasks ? url(["tasks"], { limit: TASKS_MAX }) : undefined);
   const tasksOn = (node: ClusterNode) =>
@@ -39,18 +40,14 @@ export function OverviewPage({ status }: { status: Resource<Status> }) {
   return (
     <>
       <PageHeader title="Overview">{isAdmin && <InviteAction />}</PageHeader>
-      <Loaded resource={status}>
-        {(data) => <HealthLine status={data} isStale={!!status.error} />}
-      </Loaded>
+      <Health status={status.data} />
       <Paged<ClusterNode> path={["nodes"]}>
         {(nodes) => (
           <>
-            <h2>
-              Nodes <span class="muted">reserved capacity and tasks</span>
-            </h2>
+            <h2>Nodes</h2>
             <div class="cards">
               {nodes.map((node) => (
-                <NodeCard key={node.id} node={node} tasks={tasksOn(node)} />
+                <NodeCard key={node.id} node={node} usage={usageOf(node)} tasks={tasksOn(node)} />
               ))}
             </div>
             <h2>Links</h2>

@@ -4,10 +4,11 @@ import type { ClusterNode } from "../../api/types";
 import { Badge, toneOf } from "../../components/badge";
 import { Table } from "../../components/table";
 import * as format from "../../format";
+import { isUnreachable } from "./node-card";
 
 /** In a large cluster, a node connects only to its neighbours. The other links are idle. */
 function linkState(node: ClusterNode): string {
-  if (node.state === "silent" || node.state === "dead") return "down";
+  if (isUnreachable(node)) return "down";
   if (node.over) return node.over === "relay" ? "relayed" : "direct";
   return node.state === "ready" ? "idle" : "down";
 }

@@ -1,13 +1,17 @@
-// One node with its reserved capacity and its tasks.
+// One node with its usage, its reservations and its tasks.
 
-import type { ClusterNode, Task } from "../../api/types";
+import type { ClusterNode, HostUsage, Task } from "../../api/types";
 import { Badge, toneOf } from "../../components/badge";
-import { CapacityMeters } from "../../components/meter";
+import { NodeResources } from "../../components/host-usage";
 import { taskHref, taskKey, taskState } from "../../components/task-table";
 import * as format from "../../format";
 import { href } from "../../router";
 
 const TILES_MAX = 18;
+
+export function isUnreachable({ state }: ClusterNode): boolean {
+  return state === "silent" || state === "dead";
+}
 
 export function NodeBadges({ node }: { node: ClusterNode }) {
   return (
@@ -18,24 +22,28 @@ export function NodeBadges({ node }: { node: ClusterNode }) {
   );
 }
 
-export function NodeCapacity({ node }: { node: ClusterNode }) {
-  if (node.free) return <CapacityMeters capacity={node.capacity} free={node.free} />;
-  return <p class="muted">{format.resources(node.capacity)}; reservations unknown</p>;
+interface NodeCardProps {
+  node: ClusterNode;
+  usage?: HostUsage;
+  tasks: Task[];
 }
 
-export function NodeCard({ node, tasks }: { node: ClusterNode; tasks: Task[] }) {
+export function NodeCard({ node, usage, tasks }: NodeCardProps) {
   const tiles = tasks.slice(0, TILES_MAX);
   const hidden = node.tasks - tiles.length;
   const link = href(["nodes", node.id]);
   return (
-    <article class={`card node ${toneOf(node.state)}`} aria-label={node.name}>
+    <article
+      class={`card node ${isUnreachable(node) ? "bad" : toneOf(node.state)}`}
+      aria-label={node.name}
+    >
       <header>
         <h3>
           <a href={link}>{node.name}</a> {node.me && <span class="muted">this node</span>}
         </h3>
         <NodeBadges node={node} />
       </header>
-      <NodeCapacity node={node} />
+      <NodeResources node={node} usage={usage} />
       <ul class="tiles" aria-label={`Tasks on ${node.name}`}>
         {tiles.map((task) => {
           const state = taskState(task);

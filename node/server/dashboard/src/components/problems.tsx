@@ -1,0 +1,79 @@
+// Entries of the agent's problem list. The dashboard derives no problems of its own.
+
+import { usePoll } from "../api/poll";
+import type { Page, Problem } from "../api/types";
+import * as format from "../format";
+import { href } from "../router";
+import { Badge } from "./badge";
+import { ErrorBox, withCode } from "./feedback";
+
+/** A mass failure must not push the rest of the page out of sight. */
+const EXPANDED_MAX = 5;
+
+export const SEVERITY_TONES = { critical: "bad", warning: "warn" } as const;
+
+function subjectHref({ code, subject, job, node }: Problem): string | undefined {
+  if (job) return href(["jobs", job]);
+  if (node === subject) return href(["nodes", node]);
+  if (code.startsWith("volume_")) return href(["volumes"]);
+  if (code.startsWith("backup_")) return href(["backups"]);
+  return code === "conflict" ? href(["conflicts"]) : undefined;
+}
+
+function ProblemItem({ problem }: { problem: Problem }) {
+  const { code, severity, subject, node, since, cause, hint } = problem;
+  const [link, tone] = [subjectHref(problem), SEVERITY_TONES[severity]];
+  return (
+    <li class={`problem ${tone}`} data-problem={code}>
+      <div class="inline">
+        <Badge state={severity} tone={tone} />
+        <strong>{link ? <a href={link}>{subject}</a> : subject}</strong>
+        {node && node !== subject && (
+          <span>
+            on <a href={href(["nodes", node])}>{node}</a>
+          </span>
+        )}
+        <code>{code}</code>
+        <time class="muted" dateTime={new Date(since).toISOString()}>
+          since {format.dateTime(since)} ({format.ago(since)})
+        </time>
+      </div>
+      <p class="preserve">{withCode(cause)}</p>
+      {hint && (
+        <p>
+          <span class="muted">Next step:</span> {withCode(hint)}
+        </p>
+      )}
+    </li>
+  );
+}
+
+export function ProblemList({ problems }: { problems: Problem[] }) {
+  if (problems.length === 0) return null;
+  const items = problems.map((problem) => (
+    <ProblemItem key={`${problem.code} ${problem.subject} ${problem.node}`} problem={problem} />
+  ));
+  const rest = items.slice(EXPANDED_MAX);
+  return (
+    <section class="problems" aria-label="Problems">
+      <ul>{items.slice(0, EXPANDED_MAX)}</ul>
+      {rest.length > 0 && (
+        <details>
+          <summary>{format.count(rest.length, "more problem")}</summary>
+          <ul>{rest}</ul>
+        </details>
+      )}
+    </section>
+  );
+}
+
+/** The current problems that concern one page. */
+export function RelatedProblems({ matches }: { matches: (problem: Problem) => boolean }) {
+  const { data, error } = usePoll<Page<Problem>>("/problems");
+  return (
+    <>
+      {error && !error.isOffline && <ErrorBox failure={error.failure} />}
+      <ProblemList problems={data?.items.filter(matches) ?? []} />
+    </>
+  );
+}
