@@ -154,5 +154,5 @@ def test_rollout_status_fails_for_crashing_and_unhealthy_services(cluster):
 @pytest.mark.slow
 def test_rollout_status_fails_for_a_service_that_is_never_ready(cluster):
     start_service(cluster, "unready", "--ready-cmd=false")
-    # A replica may take five minutes to start.
-    assert rollout_status(cluster.first, "unready", timeout=360) == "not_ready"
+    # A new replica has a minute to become ready.
+    assert rollout_status(cluster.first, "unready", timeout=120) == "not_ready"

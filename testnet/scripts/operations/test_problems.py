@@ -15,7 +15,7 @@ import pytest
 from ..backups.repositories import path_repository
 from ..backups.steps import configure
 from ..common import Failure, expect, wait_until
-from ..compose.steps import cut_power
+from ..common.hosts import power_off_together
 from ..network.lab import ACME_DIRECTORY
 from ..replication.steps import Volume
 from ..volumes.steps import eventually, expect_error, start_service
@@ -225,16 +225,22 @@ def test_late_backup(cluster):
     n1, n2, n3 = cluster.hosts
     started = time.time()
     configure(n3, path_repository(n3), schedule="* * * * *")
-    cut_power(n3)
+    # With one host left, the backup would start on time and fail.
+    power_off_together(cluster.hosts)
     overdue = (time.time() // 60 + 1) * 60 + 120
-    expected = [Expected("backup_late", "warning", "backups", caused=overdue)]
+    time.sleep(overdue - time.time())
     with watching([n1, n2]) as first_seen:
+        cluster.recover()
+        expected = [Expected("backup_late", "warning", "backups")]
         expect_listed_in_time([n1, n2], expected, first_seen)
     expect_described(n1, expected, started)
     expect_in_status_and_metrics(n1, expected)
-    n3.boot()
     expect_no_problems(cluster)
-    assert api(n1, "GET /v1/backups/status").json()["last_complete"]
+
+    def last_complete():
+        return api(n1, "GET /v1/backups/status").json().get("last_complete")
+
+    assert wait_until("the backup to be made up", last_complete, TIMEOUT) / 1000 >= overdue
 
 
 @pytest.mark.slow
