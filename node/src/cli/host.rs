@@ -9,4 +9,5 @@ pub(crate) mod paths;
 pub(crate) mod plan;
 pub(crate) mod service;
 mod settings;
+mod subnet;
 pub(crate) mod up;

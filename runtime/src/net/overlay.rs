@@ -35,6 +35,7 @@ use std::net::Ipv4Addr;
 
 pub use self::daemon::daemon_main;
 pub use self::floating::{AddressProbe, probe_address};
+pub use self::host_routes::site_networks;
 pub use self::ingress::check_certificate;
 pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};

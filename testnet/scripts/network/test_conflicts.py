@@ -89,6 +89,18 @@ def test_networks_inside_the_range(cluster):
                 wait_until("a container", lambda client=client, get=get: client.run(*get).stdout)
 
 
+@pytest.mark.destroys_cluster
+def test_new_cluster_avoids_a_site_that_covers_the_range(cluster):
+    host = cluster.hosts[-1]
+    host.power_off()
+    host.power_on()
+    run(*host.prefix, "ip", "route", "add", "10.0.0.0/8", "via", "192.0.2.254")
+    fresh = ["--data", host.disk / "fresh"]
+    host.cli(*fresh, "up", "--mdns=false")
+    subnet = ip_network(host.json(*fresh, "network", "status")["subnet"])
+    assert not subnet.overlaps(ip_network("10.0.0.0/8"))
+
+
 def test_network_inside_the_bridge(cluster):
     """A VPN adds a route to a subnet that the bridge has."""
     host = cluster.first

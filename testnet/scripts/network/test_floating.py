@@ -95,6 +95,18 @@ def test_link_loss_and_partitions(cluster, holder):
         wait_until_served_by(connected)
 
 
+def test_listeners_answer_on_it(cluster, holder):
+    holder.cli("up", "--http-listen", "0.0.0.0", "--marathon-listen", "0.0.0.0:8180")
+    try:
+        token = holder.cli("-q", "token", "create", "--role", "viewer").stdout.strip()
+        get = ["curl", "-fsSk", "-m", "5", "-H", f"Authorization: Bearer {token}"]
+        status = json.loads(run(*get, f"https://{ADDRESS}:7829/v1/status").stdout)
+        assert status["name"] == holder.name
+        assert "apps" in json.loads(run(*get, f"http://{ADDRESS}:8180/v2/apps").stdout)
+    finally:
+        holder.cli("up", "--http-listen", "off", "--marathon-listen", "off")
+
+
 def test_drain_hands_over(cluster, holder):
     other = standby_of(cluster, holder)
     holder.cli("node", "drain", holder.name)

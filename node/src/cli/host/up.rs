@@ -193,9 +193,11 @@ pub(crate) fn up(args: UpArgs, places: &Places, out: Output) -> Result<u8, Faile
     let UpArgs { host, new, foreground, no_service, subnet } = args;
     let start = Start { host, new, foreground, no_service, purpose: Purpose::Found };
     let code = start.run(places, out, |_status| Ok("is already running"))?;
-    if let Some(range) = subnet {
-        let mut client = Client::new(Door::Unix(places.socket.clone()));
-        block_on(crate::cli::cluster::network::set_subnet(&mut client, range))?;
+    let mut client = Client::new(Door::Unix(places.socket.clone()));
+    match subnet {
+        Some(range) => block_on(crate::cli::cluster::network::set_subnet(&mut client, range))?,
+        None if !foreground => block_on(super::subnet::avoid_site(&mut client, out))?,
+        None => {}
     }
     Ok(code)
 }

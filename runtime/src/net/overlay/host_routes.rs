@@ -27,20 +27,29 @@ pub(super) struct HostRoutes {
     networks: BTreeSet<Subnet>,
 }
 
+/// Where the host has routes to, apart from the default route and those of Starling.
+fn site_routes(host: &Host) -> impl Iterator<Item = Subnet> {
+    let bridges = host.links.iter().filter(|link| link.name.starts_with("star-"));
+    let bridges: BTreeSet<_> = bridges.map(|link| Some(link.index)).collect();
+    let others = host.routes.iter().filter(move |route| !bridges.contains(&route.by));
+    others.map(|route| route.to).filter(|to| !to.is_default())
+}
+
+/// The networks of the site that this host has routes to.
+pub fn site_networks() -> Result<Vec<Subnet>, WireError> {
+    Ok(site_routes(&Host::look(&mut Wire::open(NETLINK_ROUTE)?)?).collect())
+}
+
 impl HostRoutes {
     pub(super) fn read(bridge: &Bridge, range: Option<Subnet>) -> Result<Self, WireError> {
         let host = Host::look(&mut Wire::open(NETLINK_ROUTE)?)?;
         let index = host.link(bridge.name()).map_or(0, |link| link.index);
-        let bridges = host.links.iter().filter(|link| link.name.starts_with("star-"));
-        let bridges: BTreeSet<_> = bridges.map(|link| Some(link.index)).collect();
         let own = host.routes.iter().filter(|route| route.by == Some(index));
-        let others = host.routes.iter().filter(|route| !bridges.contains(&route.by));
-        let overlaps =
-            |to: &Subnet| !to.is_default() && range.is_some_and(|range| to.overlaps(range));
+        let overlaps = |to: &Subnet| range.is_some_and(|range| to.overlaps(range));
         Ok(Self {
             bridge: index,
             installed: own.filter_map(|route| Some((route.to, route.via?))).collect(),
-            networks: others.map(|route| route.to).filter(overlaps).collect(),
+            networks: site_routes(&host).filter(overlaps).collect(),
         })
     }
 
