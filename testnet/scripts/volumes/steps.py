@@ -98,10 +98,11 @@ def without_udp(cluster: Cluster) -> Iterator[None]:
 
     run("nft", "-f", "-", stdin=DROP_UDP)
     try:
-        # Two hosts that dialed each other at once can have both kinds of connection, and an
-        # unused QUIC one lasts until its idle timeout. The last host to join has such pairs.
-        cluster.hosts[-1].power_off()
-        cluster.hosts[-1].boot()
+        # Any two hosts that dialed each other at once can have both kinds of connection, and an
+        # unused QUIC one lasts for up to 63 s. A reboot ends it, so each pair has one.
+        for host in (cluster.hosts[0], cluster.hosts[-1]):
+            host.power_off()
+            host.boot()
         eventually("the hosts to use TCP", transports, {("ready", "tcp")})
         yield
     finally:
