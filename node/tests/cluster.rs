@@ -254,7 +254,9 @@ fn logs_of_a_service_that_was_started_often_tell_its_last_starts_and_go_on_with_
     let mut followers: Vec<_> = followers.collect();
     until("it was started six times", || started() >= 6);
     for host in &hosts {
-        let told = host.run(&["logs", "flaky"]).ok();
+        let told = host.run(&["logs", "flaky"]);
+        assert!(told.err.contains("flaky.1 was restarted"), "the gap is reported: {told:?}");
+        let told = told.ok();
         assert!((3..=4).contains(&told.lines().count()), "the first and the last starts: {told}");
         assert!(told.starts_with("start 1\n") && !told.contains("start 2\n"), "{told}");
         let last = host.run(&["logs", "-n", "1", "flaky"]).ok();

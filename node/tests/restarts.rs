@@ -36,8 +36,8 @@ fn what_failed_is_started_again_as_often_as_was_said_and_then_its_job_failed() {
     assert_eq!((listed["state"].as_str(), listed["exit_code"].as_i64()), (Some("failed"), Some(3)));
     assert_eq!(listed["restarts"], 2, "its end forgets none of them: {listed}");
     let logs = hosts[1].run(&["logs", "t"]);
-    assert_eq!(logs.out, "start 2\nstart 3\n", "the last two are kept");
-    assert!(logs.err.contains("t.1 was restarted; its earlier output"), "{logs:?}");
+    assert_eq!((logs.out.as_str(), logs.err.as_str()), ("start 1\nstart 2\nstart 3\n", ""));
+    assert_eq!(hosts[1].run(&["logs", "--previous", "t"]).ok(), "start 2\n");
     let last = hosts[1].run(&["logs", "-n", "1", "t"]);
     assert_eq!((last.out.as_str(), last.err.as_str()), ("start 3\n", ""), "no more was asked for");
 }

@@ -14,6 +14,7 @@ pub(crate) mod tmpfs_volumes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use gossip_core::moment::WallTime;
 use gossip_core::slot::Generation;
 use starling_core::ledger::AllocationId;
 use tokio::net::{TcpListener, UnixListener};
@@ -38,7 +39,7 @@ pub(crate) struct Launcher {
     executors: Arc<OnceCell<SocketAddr>>,
     /// There is at most one for each namespace and kind of access.
     listeners: mpsc::UnboundedSender<Listener>,
-    started: broadcast::Sender<Started>,
+    started: broadcast::Sender<(WallTime, Started)>,
 }
 
 /// A task that has started, with its allocation and its version.
@@ -67,8 +68,8 @@ impl Launcher {
         }
     }
 
-    /// Yields the tasks that start from now on.
-    pub(crate) fn follow_starts(&self) -> broadcast::Receiver<Started> {
+    /// Yields the tasks that start from now on, each with that time.
+    pub(crate) fn follow_starts(&self) -> broadcast::Receiver<(WallTime, Started)> {
         self.started.subscribe()
     }
 

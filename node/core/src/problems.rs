@@ -86,6 +86,7 @@ codes! {
     TunnelDown "tunnel_down" Critical 0,
     PortTaken "port_taken" Critical 3,
     TaskCrashing "task_crashing" Critical 0,
+    TaskFailed "task_failed" Critical 10,
     TaskUnhealthy "task_unhealthy" Critical 0,
     TaskPending "task_pending" Critical 20,
     JobWaiting "job_waiting" Warning 20,

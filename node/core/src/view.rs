@@ -36,6 +36,7 @@ use crate::fetch::Fetching;
 use crate::leases::Leases;
 use crate::policy::{placer, volumes};
 use crate::scheduler::Scheduler;
+use crate::worker::allocation::{STUCK_AFTER, has_recovered};
 use crate::worker::allocations::{Allocations, drain};
 use crate::worker::bidding::Bidding;
 
@@ -71,6 +72,16 @@ pub struct Freshness {
 impl NodeView {
     pub fn is_reachable(&self) -> bool {
         ["ready", "suspect"].contains(&self.state.as_str())
+    }
+}
+
+impl TaskView {
+    /// Whether it keeps failing, and has not run for long since.
+    pub fn is_crashing(&self, now: WallTime) -> bool {
+        let is_recent = self.state != TaskState::Running || !has_recovered(self.since, now);
+        !self.ended
+            && is_recent
+            && self.last_end.as_ref().is_some_and(|end| end.streak >= STUCK_AFTER)
     }
 }
 
@@ -405,7 +416,7 @@ impl View<'_> {
             let mut claims = self.cluster.state().claims(&slot).filter(mine);
             view.restarting += u32::from(claims.any(|(_, claim)| waits(claim)));
             let mut claims = self.cluster.state().claims(&slot).filter(mine);
-            view.ready += u32::from(claims.any(|(_, claim)| claim.is_ready()));
+            view.ready += u32::from(claims.any(|(_, claim)| claim.is_ready() && !claim.paused));
             let claims = self.cluster.state().claims(&slot).filter(mine);
             let mut running = claims.filter(|(_, claim)| claim.state == ClaimState::Running);
             let first = running.next();
@@ -458,7 +469,11 @@ impl View<'_> {
                 view.exit_code = Some(last.exit_code());
                 view.cause = Some(last.into());
                 view.awaits_share = last.awaits_share();
-                (TaskState::Restarting, last.to_string())
+                let checked = claim.last_restart.as_ref().filter(|own| own.failed_check.is_some());
+                (
+                    TaskState::Restarting,
+                    checked.map_or_else(|| last.to_string(), ToString::to_string),
+                )
             }
             ClaimState::Stopping => (TaskState::Stopping, String::new()),
         };

@@ -30,6 +30,16 @@ SERVE = "mkdir -p /www; hostname >/www/index.html; trap exit TERM; httpd -f -p 8
 READY = {"readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}
 
 
+def test_previous_log(target: Target) -> None:
+    kubectl = target.kubectl
+    script = f"test -e /tmp/once && {{ echo second; {IDLE}; }}; touch /tmp/once; echo first; exit 1"
+    volume = {"volumeMounts": [{"name": "state", "mountPath": "/tmp"}]}
+    volumes = [{"name": "state", "emptyDir": {}}]
+    kubectl.apply(pod("again", script, volume, restartPolicy="Always", volumes=volumes))
+    eventually("the second start", lambda: kubectl("logs", "again"), "first\nsecond\n")
+    expect("previous log", kubectl("logs", "--previous", "again"), "first\n")
+
+
 def test_cron_job(target: Target) -> None:
     kubectl = target.kubectl
     job = {"spec": {"template": template("tick", "echo tick", restartPolicy="Never")}}

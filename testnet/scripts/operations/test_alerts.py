@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from ..common import wait_until
+from ..common import run, wait_until
 from ..common.hosts import GATEWAY
 from ..volumes.steps import eventually, expect_error
 from .receivers import alertmanager, install_alertmanager, install_ntfy, ntfy, recorder
@@ -296,3 +296,14 @@ def test_returning_problem_stays_open_for_longer(cluster, server):
         statuses += ["firing", "resolved"]
         wait_for_alerts(server, "relapsing", *statuses)
         assert delay <= time.time() - repaired + SAMPLING_ERROR < 2 * delay
+
+
+@pytest.mark.slow
+@pytest.mark.destroys_cluster
+def test_sender_without_an_uplink_hands_over(cluster, server):
+    add(cluster.first, "hook", server.origin + HOOK)
+    sender, other, _ = sender_and_others(cluster)
+    run(*sender.prefix, "ip", "route", "add", "unreachable", f"{GATEWAY}/32")
+    queue_alert(cluster, "stranded")
+    [alert] = wait_for_alerts(server, "stranded", "firing")
+    assert alert["sender"] == receiver(other, "hook")["sender"] != sender.name

@@ -61,6 +61,7 @@ def numbers(rsyslog, job):
 @pytest.mark.parametrize("scheme", ["udp", "tcp", "tls"])
 def test_lines_arrive_with_their_origin(cluster, rsyslog, scheme):
     n2, job = cluster.hosts[1], "team/app"
+    n2.cli(*RUN, "--rm", "--name", "gone", *on(n2), BUSYBOX, "echo", "earlier")
     start_ready(cluster, job, *on(n2))
     emit(n2, job, "echo earlier")
     eventually("the log", lambda: n2.cli("logs", job).stdout, "earlier\n")
@@ -77,6 +78,7 @@ def test_lines_arrive_with_their_origin(cluster, rsyslog, scheme):
 
         output = [("daemon.info", text) for text in ("grüße 100%", "x" * 100, "x" * LINE_BYTES)]
         eventually("the lines", lines, [("daemon.err", "failed"), *output])
+    assert rsyslog.messages("gone") == []
     for message in rsyslog.messages(job):
         origin = [message[key] for key in ("input", "version", "host", "app", "process")]
         assert origin == [scheme, "1", "n2", job, f"{job}.1"]

@@ -11,6 +11,7 @@ use std::time::Duration;
 use gossip_core::fact::{NodeCard, RETENTION};
 use gossip_core::id::NodeId;
 use gossip_core::mirror::Replication;
+use gossip_core::object::Kind;
 use gossip_core::volume::{Creator, VolumeCopy};
 use starling_api::times::timestamp;
 use starling_api::types::Complaint;
@@ -262,6 +263,12 @@ impl Restore {
         let mut commit =
             restore_jobs::stage(&agent, &self.principal, (&manifest, &nodes), &mut self.report)
                 .await?;
+        let monitors = [Kind::Alert, Kind::Syslog].map(Kind::as_str);
+        if manifest.objects.iter().any(|(name, _)| monitors.contains(&name.kind.as_str())) {
+            let notice = "alerts, heartbeats and logs go to the same receivers; after a drill, run \
+                          `starling alert rm` and `starling syslog rm`";
+            self.report.notices.push(notice.to_owned());
+        }
         if let Some(settings) = manifest.settings
             && self.backups.configured().await.is_err()
         {

@@ -50,7 +50,34 @@ impl Containers {
                 self.signal_and_wait(principal, container, SIGKILL, KILLED_WITHIN).await?;
             }
         }
-        self.end_job(principal, job).await.map(|()| true)
+        self.end_on_request(principal, job).await.map(|()| true)
+    }
+
+    /// The exit code of a signalled process looks like a failure. Stopping its job records that the
+    /// end was requested, so that it is not listed as a problem.
+    pub(crate) async fn end_on_request(
+        &self,
+        principal: &Principal,
+        job: JobId,
+    ) -> Result<(), ServiceError> {
+        self.end_job(principal, job).await?;
+        let has_failed = move |core: &starling_core::Core, _| {
+            core.state().job(&job).is_some_and(|intent| intent.is_live())
+                // A stop would remove it before its output is read.
+                && core.state().spec_of(&job).is_some_and(|(_, spec)| !spec.remove)
+                && core.job_view(&job).is_some_and(|view| view.failed > 0)
+        };
+        if self.agent.store.look(has_failed).await? {
+            let stop = self.jobs.stop_job(
+                principal,
+                StopQuery { wait: false },
+                job.to_string(),
+                Ack::Local,
+            );
+            // It may have been removed by now.
+            let _ended_anyway = stop.await;
+        }
+        Ok(())
     }
 
     /// Sends a signal, by default SIGKILL.
@@ -78,7 +105,7 @@ impl Containers {
                     && (container.record.is_some()
                         || (container.is_project_replica() && container.is_whole_job())) =>
             {
-                self.end_job(principal, job.view.id).await
+                self.end_on_request(principal, job.view.id).await
             }
             _ => Ok(()),
         }

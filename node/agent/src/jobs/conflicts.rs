@@ -112,11 +112,14 @@ pub(crate) fn conditions(reader: Reader<'_>) -> impl Iterator<Item = Condition> 
     let jobs = Some(unsettled(reader.core).count()).filter(|count| *count > 0);
     let objects =
         reader.core.state().objects().any(needs_decision) || !namesakes(reader).is_empty();
-    let objects = objects.then(|| "secrets, configs or other objects".to_owned());
-    jobs.map(|count| format!("{count} jobs")).into_iter().chain(objects).map(|what| {
-        let warning = format!("{what} have conflicting changes; see `starling conflicts`");
-        Condition::of_warning(Code::Conflict, "cluster", warning, "")
-    })
+    let objects = objects.then(|| "secrets, configs or other objects have".to_owned());
+    jobs.map(|count| if count == 1 { "1 job has".to_owned() } else { format!("{count} jobs have") })
+        .into_iter()
+        .chain(objects)
+        .map(|what| {
+            let warning = format!("{what} conflicting changes; see `starling conflicts`");
+            Condition::of_warning(Code::Conflict, "cluster", warning, "")
+        })
 }
 
 /// The containers, pods and services that were created concurrently with one name.

@@ -34,6 +34,11 @@ fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
         let asked = spec.as_asked();
         let changes = previous.as_ref().map(|previous| between(previous, &asked));
         previous = Some(asked);
+        let fields: Vec<_> = changes.into_iter().flatten().map(|change| change.field).collect();
+        // A map that gets its first entry or loses its last one is listed beside that entry.
+        let is_map =
+            |field: &String| fields.iter().any(|entry| entry.starts_with(&format!("{field}.")));
+        let changes = fields.iter().filter(|field| !is_map(field)).cloned().collect();
         JobVersion {
             version: version.counter,
             current: intent.generation() == Some(version),
@@ -42,7 +47,7 @@ fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
                 .map(|run| run.image().map_or_else(|| run.command(), |image| image.name.clone()))
                 .unwrap_or_default(),
             replicas: spec.groups.iter().map(|group| group.count).sum(),
-            changes: changes.into_iter().flatten().map(|change| change.field).collect(),
+            changes,
         }
     };
     versions(core, job).into_iter().map(describe).collect()

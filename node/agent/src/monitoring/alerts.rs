@@ -1,7 +1,7 @@
 //! Alert receivers, and which node sends to them.
 //!
-//! The sender keeps its role while it is reachable. It replicates what is firing and what is queued,
-//! so that its successor continues there. Each side of a partition has a sender.
+//! The sender keeps its role while it is reachable and can deliver. It replicates what is firing and
+//! what is queued, so that its successor continues there. Each side of a partition has a sender.
 //!
 //! Invariant: a receiver's URL appears in no reply, log line or error.
 
@@ -76,14 +76,27 @@ fn decrypt(value: &StoredValue, key: &Key) -> Option<Receiver> {
     request.try_into().ok()
 }
 
-/// The last sender if it is reachable, or else the reachable node with the lowest id.
-fn sender(core: &Core, queues: &[(Generation, Queue)]) -> Option<NodeId> {
+/// The reachable nodes that can send, by id.
+fn candidates(core: &Core) -> Vec<NodeId> {
     let is_up = |node: &NodeId| {
         !core.is_lost(node) && !core.judged_of(node).is_some_and(|judged| judged.opinion.is_gone())
     };
     let able = core.state().nodes().filter(|(node, card)| card.level >= RETENTION && is_up(node));
-    let has_sent = |node: &NodeId| queues.iter().any(|(_, queue)| queue.sender == Some(*node));
-    able.map(|(node, _)| *node).min_by_key(|node| (!has_sent(node), *node))
+    let mut all: Vec<_> = able.map(|(node, _)| *node).collect();
+    all.sort_unstable();
+    all
+}
+
+/// The node that the queue names if it is reachable, or else the first candidate.
+fn sender(core: &Core, queues: &[(Generation, Queue)]) -> Option<NodeId> {
+    let is_named = |node: &NodeId| queues.iter().any(|(_, queue)| queue.sender == Some(*node));
+    candidates(core).into_iter().min_by_key(|node| !is_named(node))
+}
+
+/// The candidate after this node.
+fn successor(core: &Core) -> Option<NodeId> {
+    let others = candidates(core).into_iter().filter(|node| *node != core.me());
+    others.min_by_key(|node| *node < core.me())
 }
 
 /// The receivers that the sender cannot reach.
@@ -143,6 +156,8 @@ impl Alerts {
         }
         let mut commit = Commit::default();
         object.stage(serde_json::to_vec(&AddAlert::from(receiver)).ok(), &mut commit)?;
+        let effect = "send no alerts, and report no problems of their hosts";
+        commit.notices = super::older_nodes(&self.agent, effect).await?;
         Ok(Accepted { name, ..self.agent.commit(principal, commit, Ack::Replicated).await? })
     }
 

@@ -28,6 +28,7 @@ use crate::access::Principal;
 use crate::agent::Agent;
 use crate::agent::flaws::Flaws;
 use crate::error::Gone;
+use crate::host::clock::wall_now;
 use crate::network::NetworkManager;
 use crate::network::certificates::{self, Expiries};
 use crate::peer;
@@ -196,7 +197,10 @@ impl Problems {
                 return;
             };
             problems.truncate(HOST_PROBLEMS_MAX);
-            problems.iter_mut().for_each(|problem| problem.node = Some(name.clone()));
+            for problem in &mut problems {
+                // Its clock may be ahead.
+                (problem.node, problem.since) = (Some(name.clone()), problem.since.min(wall_now()));
+            }
             locked(&self.reports).others.insert(node, (digest, problems));
         });
         join_all(fetches).await;

@@ -73,7 +73,7 @@ impl Operator<'_> {
             }))
             .await?;
         }
-        self.containers.end_job(self.principal, job.view.id).await
+        self.containers.end_on_request(self.principal, job.view.id).await
     }
 
     pub(super) async fn remove(&self, member: &Member, volumes: bool) -> Result<(), ServiceError> {
@@ -124,7 +124,7 @@ impl Operator<'_> {
                 if let Some(job) =
                     member.job.as_ref().filter(|_| request.signal.is_none_or(|signal| signal == 9))
                 {
-                    self.containers.end_job(self.principal, job.view.id).await?;
+                    self.containers.end_on_request(self.principal, job.view.id).await?;
                 }
             }
             Action::Pause | Action::Unpause => {

@@ -63,6 +63,7 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
         return Progress::Failed(format!("{} is unhealthy: {}", task.view.task, task.view.detail));
     }
     let has_check = job.main_task().is_some_and(|task| task.health.is_some());
+    let is_crashing = |task: &Instance| task.view.is_crashing(crate::host::clock::wall_now());
     for task in live().filter(|task| !task.view.older) {
         match task.view.state {
             TaskState::Paused => {
@@ -70,8 +71,8 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
             }
             TaskState::Restarting
                 if wants_health
-                    && task.view.restarts > 1
-                    && (has_check || health(task).is_some()) =>
+                    && (is_crashing(task)
+                        || (task.view.restarts > 1 && (has_check || health(task).is_some()))) =>
             {
                 return Progress::Failed(format!(
                     "{} keeps exiting: {}",
@@ -86,7 +87,9 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
         (!task.view.older || is_held)
             && match task.view.state {
                 TaskState::Running => {
-                    !wants_health || health(task).is_none_or(|state| state == HealthState::Healthy)
+                    // Without a check, a crashing task would look ready between two failures.
+                    let is_healthy = |state| state == HealthState::Healthy;
+                    !wants_health || health(task).map_or(!is_crashing(task), is_healthy)
                 }
                 TaskState::Restarting | TaskState::Paused => !wants_health,
                 _ => false,

@@ -146,7 +146,7 @@ fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
     let mut notices = Vec::new();
     if !keeping.is_empty() {
         notices.push(format!(
-            "{} have volumes on the node and stay; --move-volumes moves them with their data, --leave-files without",
+            "tasks with volumes stay on the node ({}); --move-volumes moves them with their data, --leave-files without",
             few(keeping).join(", ")
         ));
     }

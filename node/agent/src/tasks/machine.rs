@@ -16,6 +16,7 @@ use starling_core::ledger::AllocationId;
 use tokio_util::sync::CancellationToken;
 
 use super::Launcher;
+use crate::host::clock::wall_now;
 use crate::host::grants::{Grant, Grants, fingerprint};
 use crate::host::launch::request::{self, Here};
 use crate::host::launch::storage::Storage;
@@ -186,7 +187,8 @@ pub(crate) async fn launch(
     let task = request.id.clone();
     match runtime.launch(request).await {
         Ok(_pid) => {
-            let _nobody_listens = launcher.started.send((task, id.clone(), launch.generation));
+            let _nobody_listens =
+                launcher.started.send((wall_now(), (task, id.clone(), launch.generation)));
             Input::Started(id)
         }
         // It had no leave to begin any more, and is no worse for that.

@@ -49,7 +49,9 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
             Condition::of_warning(code, &name, warning, &hint).in_namespace(&volume.namespace)
         };
         let missing = volume.copies.iter().filter(|copy| copy.state == CopyRole::Missing);
-        all.extend(missing.filter_map(|copy| Some(of(Code::VolumeMissing, copy.error.clone()?))));
+        all.extend(missing.filter_map(|copy| {
+            Some(of(Code::VolumeMissing, copy.error.clone()?).on_node(&copy.node))
+        }));
         // A new copy takes time to sync, and a drain to move one.
         let is_planned = volume.copies.iter().any(|copy| {
             copy.mirror.as_ref().is_some_and(|mirror| mirror.state == MirrorState::Syncing)

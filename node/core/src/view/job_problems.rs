@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, HINT};
+use gossip_core::fact::{Claim, ClaimState, HINT, TaskEnd};
 use gossip_core::health::{Concern, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::moment::WallTime;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{JobKind, JobSpec};
+use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
 
 use super::{TaskState, View};
 use crate::policy::rollout::does_the_same;
@@ -20,6 +20,7 @@ use crate::worker::sidecar::KEEPS_ENDING;
 
 /// Applications fail their readiness checks briefly, as under load.
 const UNREADY_FOR: Duration = Duration::from_secs(15);
+const FIRST_READY_WITHIN: Duration = Duration::from_secs(60);
 
 fn condition(code: Code, (job, spec): (&JobId, &JobSpec), cause: String) -> Condition {
     let name = spec.reference();
@@ -68,12 +69,13 @@ impl View<'_> {
                 JobKind::Batch if !job_status::is_over(self.cluster, job) => {
                     all.extend(self.waiting_batch(job, spec));
                 }
-                JobKind::Batch => {
-                    if let Some(run) = spec.run_of {
+                JobKind::Batch => match spec.run_of {
+                    None => all.extend(self.failed_container(job, spec)),
+                    Some(run) => {
                         let last = last_runs.entry(run.job).or_insert((run.due, *job));
                         *last = (run.due, *job).max(*last);
                     }
-                }
+                },
             }
         }
         all.extend(outdated.iter().filter_map(|job| self.stuck_rollout(job)));
@@ -112,6 +114,11 @@ impl View<'_> {
             Some(of(Code::TaskUnhealthy, format!("{task}: {detail}")))
         } else if fails(Concern::Readiness) {
             Some(of(Code::TaskUnhealthy, format!("{task} is {detail}")).after(UNREADY_FOR))
+        } else if let Some(delay) = self.unready_delay(claim) {
+            Some(
+                of(Code::TaskUnhealthy, format!("{task} has not passed its readiness check"))
+                    .after(delay),
+            )
         } else if spec.kind == JobKind::Service && claim.state != ClaimState::Stopping {
             let what =
                 if view.state == TaskState::Starting { "has not started" } else { "is not ready" };
@@ -124,6 +131,16 @@ impl View<'_> {
         } else {
             None
         }
+    }
+
+    /// A readiness check has no start period. A replica that has not passed it yet gets less time
+    /// while no other replica serves.
+    fn unready_delay(self, claim: &Claim) -> Option<Duration> {
+        claim.checked(Concern::Readiness).filter(|state| *state == HealthState::Starting)?;
+        let mut replicas = self.cluster.state().claims_in(claim.slot.job, &claim.slot.group);
+        let is_served =
+            replicas.any(|(node, other)| other.is_ready() && !self.cluster.is_lost(node));
+        (!is_served).then_some(if claim.restarts > 0 { UNREADY_FOR } else { FIRST_READY_WITHIN })
     }
 
     fn open_slot(self, spec: &JobSpec, slot: &SlotId) -> Option<Condition> {
@@ -191,20 +208,44 @@ impl View<'_> {
         )
     }
 
+    /// How a task of a finished job failed. One that was stopped has not.
+    fn failure(self, job: &JobId) -> Option<(String, WallTime)> {
+        let state = self.cluster.state();
+        let (generation, spec) = state.spec_of(job)?;
+        let mut ends = spec.slots(job).filter_map(|slot| state.settled(&slot, &generation));
+        let failed =
+            ends.find(|outcome| !outcome.end.is_success() && outcome.end != TaskEnd::Stopped)?;
+        Some((summary(&failed.end.to_string()).to_owned(), failed.at))
+    }
+
+    /// A container that should keep running: a Compose service, or one with a restart policy.
+    fn failed_container(self, job: &JobId, spec: &JobSpec) -> Option<Condition> {
+        let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        let restarts =
+            spec.labels.contains_key(CONTAINER_LABEL) && tasks.any(|task| task.restart.is_some());
+        if !(restarts || spec.project_service().is_some()) || spec.is_held() {
+            return None;
+        }
+        let ((end, at), name) = (self.failure(job)?, spec.reference());
+        let cause = format!("{name} failed, and is not restarted: {end}");
+        let hint = format!(
+            "see `starling logs {name}`; then start it again, or run `starling stop {name}`"
+        );
+        Some(
+            Condition::new(Code::TaskFailed, &name, cause, hint)
+                .of_job(*job, &spec.namespace)
+                .since(at),
+        )
+    }
+
     fn failed_run(self, job: &JobId, run: &JobId) -> Option<Condition> {
         let state = self.cluster.state();
         let (_, schedule) =
             state.spec_of(job).filter(|_| state.job(job).is_some_and(JobIntent::is_live))?;
-        let (generation, spec) = state.spec_of(run)?;
-        let failure = spec.slots(run).find_map(|slot| {
-            state.settled(&slot, &generation).filter(|outcome| outcome.end.exit_code() != 0)
-        })?;
-        let (name, end) = (spec.reference(), failure.end.to_string());
-        let (cause, hint) = (
-            format!("the run {name} failed: {}", summary(&end)),
-            format!("see `starling logs {name}`"),
-        );
+        let ((end, at), name) = (self.failure(run)?, state.spec_of(run)?.1.reference());
+        let (cause, hint) =
+            (format!("the run {name} failed: {end}"), format!("see `starling logs {name}`"));
         let failed = Condition::new(Code::ScheduledRunFailed, &schedule.reference(), cause, hint);
-        Some(failed.of_job(*job, &schedule.namespace).since(failure.at))
+        Some(failed.of_job(*job, &schedule.namespace).since(at))
     }
 }

@@ -78,11 +78,19 @@ pub struct LastEnd {
     pub cause: EndCause,
     pub detail: String,
     pub at: WallTime,
+    /// The failures in a row, including this one.
+    pub streak: u32,
 }
 
 impl From<&LastRestart> for LastEnd {
-    fn from(LastRestart { end, at, .. }: &LastRestart) -> Self {
-        Self { exit_code: end.exit_code(), cause: end.into(), detail: end.to_string(), at: *at }
+    fn from(last @ LastRestart { end, at, streak, .. }: &LastRestart) -> Self {
+        Self {
+            exit_code: end.exit_code(),
+            cause: end.into(),
+            detail: last.to_string(),
+            at: *at,
+            streak: *streak,
+        }
     }
 }
 

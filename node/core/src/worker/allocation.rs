@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState, LastRestart, TaskEnd};
 use gossip_core::health::{Concern, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::{Moment, WallTime};
@@ -107,13 +107,15 @@ pub fn pause_after(streak: u32) -> Duration {
     RESTART_FIRST.saturating_mul(1 << streak.min(10)).min(RESTART_MAX)
 }
 
+/// Whether a task that has run since then is forgiven its failures.
+pub fn has_recovered(since: WallTime, now: WallTime) -> bool {
+    Duration::from_millis(now.0.abs_diff(since.0)) >= RESTART_FORGIVEN
+}
+
 /// The failures in a row that still count against a claim's task.
 pub fn streak_of(claim: &Claim, now: WallTime) -> u32 {
-    let is_running = claim.state == ClaimState::Running;
-    let has_recovered =
-        is_running && Duration::from_millis(now.0.abs_diff(claim.since.0)) >= RESTART_FORGIVEN;
     match &claim.last_restart {
-        _ if has_recovered => 0,
+        _ if claim.state == ClaimState::Running && has_recovered(claim.since, now) => 0,
         Some(last) => last.streak,
         // Released agents state only the total.
         None if matches!(claim.state, ClaimState::Waiting { .. }) => claim.restarts,
@@ -302,6 +304,14 @@ impl Allocation {
             },
             (None, end) => end,
         }
+    }
+
+    /// Records in the claim why its task is restarted.
+    pub fn note_restart(&mut self, end: TaskEnd, at: WallTime) {
+        let check =
+            self.claim.health.as_ref().filter(|check| check.state == HealthState::Unhealthy);
+        let output = check.map(|check| check.output.as_str());
+        self.claim.last_restart = Some(LastRestart::new(end, at, self.streak, output).into());
     }
 
     /// The claim's state for the others.

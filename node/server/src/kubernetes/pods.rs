@@ -17,12 +17,6 @@ use super::{Call, Reply};
 use crate::streams::{self, LogFormat, produced, records};
 
 pub(super) async fn logs(call: &Call, pod: &Value) -> Reply {
-    if call.flag("previous") {
-        return Err(Bad::Malformed(
-            "previous is not supported; the log includes the previous start".to_owned(),
-        )
-        .into());
-    }
     let number = |name| {
         call.value(name)
             .map(|it| {
@@ -41,8 +35,12 @@ pub(super) async fn logs(call: &Call, pod: &Value) -> Reply {
         since_ns: since.and_then(|it| it.try_into().ok()).unwrap_or(0),
         ..LogFormat::default()
     };
-    let query =
-        LogQuery { follow: call.flag("follow"), tail: number("tailLines")?, ..LogQuery::default() };
+    let query = LogQuery {
+        follow: call.flag("follow"),
+        tail: number("tailLines")?,
+        previous: call.flag("previous"),
+        ..LogQuery::default()
+    };
     let mut room = number("limitBytes")?.unwrap_or(usize::MAX);
     let mut items = records(
         call.service

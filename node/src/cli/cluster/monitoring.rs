@@ -97,12 +97,13 @@ fn text(what: &str, bytes: std::io::Result<Vec<u8>>) -> Result<String, Complaint
 }
 
 fn report(answer: &Answer, out: Output, done: impl FnOnce(&str) -> String) -> Result<u8, Failed> {
-    let Accepted { name, durable, on, .. } = answer.parse()?;
+    let Accepted { name, durable, on, notices, .. } = answer.parse()?;
     match out.format {
         Format::Json => out.json(answer.bytes())?,
         Format::Quiet => out.line(&name)?,
         Format::Human => out.line(&done(&name))?,
     }
+    notices.iter().for_each(|notice| out.warn(&format!("warning: {notice}")));
     Ok(warn_if_unreplicated("the change", durable, &on, out))
 }
 

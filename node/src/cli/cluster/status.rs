@@ -1,6 +1,7 @@
 //! `status`: this host's agent and its cluster, on half a screen.
 
 use std::fmt::Write as _;
+use std::io::IsTerminal as _;
 
 use starling_api::times::{show_way, timestamp};
 use starling_api::types::{Complaint, Paths, Status};
@@ -36,9 +37,11 @@ pub(crate) async fn run(check: bool, client: &mut Client, out: Output) -> Result
                 show_problems(problems, out)?;
             }
             out.freshness(&status.view);
+            // Scripts read the warnings from stderr. A person has just read them as problems.
             let is_listed = |warning: &&String| {
                 let start = warning.split(';').next().unwrap_or_default();
-                problems.iter().any(|problem| problem.cause.contains(start))
+                std::io::stderr().is_terminal()
+                    && problems.iter().any(|problem| problem.cause.contains(start))
             };
             let others = status.warnings.iter().filter(|warning| !is_listed(warning));
             others.for_each(|warning| out.note(&format!("warning: {warning}")));

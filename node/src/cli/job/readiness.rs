@@ -17,6 +17,13 @@ pub(crate) async fn is_ready(
     if job.kind != Some(JobKind::Service) || !job.state.is_live() {
         return Ok(true);
     }
+    if job.paused > 0 {
+        let complaint = Complaint::new("not_ready", format!("{} is not ready", job.reference()));
+        return Err(complaint
+            .because("it has paused replicas")
+            .hint("resume them with `starling unpause`")
+            .into());
+    }
     let problems: Listing<Problem> = match client.get("/v1/problems").await {
         // An older agent does not count ready replicas either.
         Err(failed) if failed.code() == Some("no_such_route") => return Ok(true),

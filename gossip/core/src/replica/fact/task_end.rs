@@ -9,8 +9,9 @@ pub const HINT: &str = "; hint: ";
 
 const AWAITS_SHARE: &str = "waiting for the share ";
 
-/// How much of a reason a running task's claim keeps.
+/// How much of a reason, and of a check's output, a running task's claim keeps.
 const REASON_BYTES_KEPT: usize = 200;
+const OUTPUT_BYTES_KEPT: usize = 80;
 
 /// The end that caused a task's latest restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,17 +21,32 @@ pub struct LastRestart {
     pub at: WallTime,
     /// The number of failures in a row, including this one.
     pub streak: u32,
+    /// The output of the health check, if that was failing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_check: Option<String>,
 }
 
 impl LastRestart {
-    pub fn new(mut end: TaskEnd, at: WallTime, streak: u32) -> Self {
+    pub fn new(mut end: TaskEnd, at: WallTime, streak: u32, failed_check: Option<&str>) -> Self {
         if let TaskEnd::NotStarted { reason, .. }
         | TaskEnd::Lost { reason }
         | TaskEnd::GivenBack { reason, .. } = &mut end
         {
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_KEPT));
         }
-        Self { end, at, streak }
+        let failed_check = failed_check
+            .map(|output| output[..output.floor_char_boundary(OUTPUT_BYTES_KEPT)].to_owned());
+        Self { end, at, streak, failed_check }
+    }
+}
+
+impl std::fmt::Display for LastRestart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.failed_check.as_deref().map(str::trim) {
+            None => self.end.fmt(f),
+            Some("") => write!(f, "its health check failed; {}", self.end),
+            Some(output) => write!(f, "its health check failed ({output}); {}", self.end),
+        }
     }
 }
 

@@ -38,6 +38,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
             TaskEnd::NotStarted { code: i32::MIN, reason: "é".repeat(512) },
             WallTime(u64::MAX),
             u32::MAX,
+            Some(&"x".repeat(512)),
         ))),
         address: None,
         readiness: None,

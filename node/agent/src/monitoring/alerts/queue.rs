@@ -1,6 +1,6 @@
 //! The firing alerts, the notifications that wait, and each receiver's place among them. Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
@@ -28,10 +28,13 @@ pub(super) struct Notification {
 #[serde(default)]
 pub(crate) struct Queue {
     pub(super) sender: Option<NodeId>,
+    /// How often the role has been handed over since the last delivery.
+    pub(super) handovers: u32,
     pub(super) firing: Vec<Problem>,
     /// The number of the first of `notifications`.
     first: u64,
-    notifications: VecDeque<Notification>,
+    /// Each with the receivers that got it from another sender.
+    notifications: VecDeque<(Notification, BTreeSet<String>)>,
     pub(super) receivers: BTreeMap<String, Progress>,
 }
 
@@ -69,7 +72,7 @@ impl Queue {
     }
 
     pub(super) fn push(&mut self, notification: Notification) {
-        self.notifications.push_back(notification);
+        self.notifications.push_back((notification, BTreeSet::new()));
         self.trim();
     }
 
@@ -94,7 +97,9 @@ impl Queue {
     /// A receiver's undelivered notifications, with their numbers.
     pub(super) fn waiting(&self, name: &str) -> impl Iterator<Item = (u64, &Notification)> {
         let next = self.receivers.get(name).and_then(|progress| progress.next).unwrap_or(u64::MAX);
-        (self.first..).zip(&self.notifications).filter(move |(number, _)| *number >= next)
+        let all = (self.first..).zip(&self.notifications);
+        all.filter(move |(number, (_, delivered))| *number >= next && !delivered.contains(name))
+            .map(|(number, (notification, _))| (number, notification))
     }
 
     pub(super) fn acknowledge(&mut self, name: &str, last: u64) {
@@ -109,13 +114,16 @@ impl Queue {
     pub(super) fn merge(&mut self, other: Self) {
         let is_firing =
             |own: &Self, problem: &Problem| own.firing.iter().any(|own| own.key() == problem.key());
-        for notification in other.notifications {
-            if !is_firing(self, &notification.problem)
-                && !self.notifications.contains(&notification)
-            {
-                self.push(notification);
+        for (number, (notification, mut delivered)) in (other.first..).zip(other.notifications) {
+            let is_known = self.notifications.iter().any(|(own, _)| *own == notification);
+            if !is_firing(self, &notification.problem) && !is_known {
+                let passed =
+                    other.receivers.iter().filter(|(_, progress)| progress.next > Some(number));
+                delivered.extend(passed.map(|(name, _)| name.clone()));
+                self.notifications.push_back((notification, delivered));
             }
         }
+        self.trim();
         for problem in other.firing {
             if !is_firing(self, &problem) && self.firing.len() < QUEUED_MAX {
                 self.firing.push(problem);
@@ -154,6 +162,17 @@ mod tests {
         assert_eq!(losses.collect::<Vec<_>>(), [(5, true), (0, false), (0, false)]);
         queue.set_receivers(&[("up", true)].into());
         assert!(queue.notifications.is_empty());
+    }
+
+    #[test]
+    fn what_the_other_sender_delivered_is_not_repeated() {
+        let mut own = Queue::default();
+        own.set_receivers(&[("down", true), ("up", true)].into());
+        let mut other = own.clone();
+        other.push(firing(1));
+        other.acknowledge("up", 0);
+        own.merge(other);
+        assert_eq!(["down", "up"].map(|name| own.waiting(name).count()), [1, 0]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::damping::Damping;
 use super::delivery::{DeliveryError, Http};
 use super::payload::{self, Origin};
 use super::queue::{Notification, Queue, Status};
-use super::{Alerts, decrypt, queue_object, sender, stored_queues, stored_receivers};
+use super::{Alerts, decrypt, queue_object, sender, stored_queues, stored_receivers, successor};
 use crate::agent::Agent;
 use crate::error::Gone;
 use crate::monitoring::locked;
@@ -27,6 +27,10 @@ const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Alertmanager expects firing alerts to be repeated.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
+/// A sender that delivers nothing for this long hands over, because another node may have an uplink.
+/// Each further sender waits longer.
+const HAND_OVER_AFTER: Duration = Duration::from_secs(60);
+const HAND_OVER_AFTER_MAX: Duration = Duration::from_secs(1800);
 /// A stalled disk must not stop the alerts.
 const STORE_WITHIN: Duration = Duration::from_secs(3);
 
@@ -96,6 +100,8 @@ struct Sender {
     paces: BTreeMap<String, Pace>,
     deliveries: JoinSet<(Receiver, Content, Result<(), DeliveryError>)>,
     http: Option<Http>,
+    /// Since when every delivery has failed.
+    failing_since: Option<Instant>,
 }
 
 impl Sender {
@@ -138,6 +144,19 @@ impl Sender {
         }
         for receiver in receivers {
             self.start(agent, now, receiver);
+        }
+        if self.queue.receivers.values().all(|progress| progress.error.is_none()) {
+            self.failing_since = None;
+        }
+        let patience = HAND_OVER_AFTER.saturating_mul(self.queue.handovers.saturating_add(1));
+        if self
+            .failing_since
+            .take_if(|since| since.elapsed() >= patience.min(HAND_OVER_AFTER_MAX))
+            .is_some()
+            && let Some(next) = agent.store.look(|core, _| successor(core)).await?
+        {
+            (self.queue.sender, self.queue.handovers) =
+                (Some(next), self.queue.handovers.saturating_add(1));
         }
         let durable = durable_part(&self.queue);
         if (durable != self.stored || !is_current) && store(agent, Some(self.queue.clone())).await {
@@ -214,11 +233,13 @@ impl Sender {
             if progress.error.is_none() {
                 tracing::warn!(receiver = name, %error, "cannot deliver to an alert receiver");
             }
+            self.failing_since.get_or_insert(began);
             progress.error = Some(crate::host::launch::naming::short(&error.to_string()));
             (pace.not_before, pace.retry) = (began + pace.retry, (pace.retry * 2).min(RETRY_MAX));
             return;
         }
         (progress.error, progress.last_delivery, pace.retry) = (None, Some(now.wall), RETRY_FIRST);
+        (self.failing_since, self.queue.handovers) = (None, 0);
         match content {
             Content::Queued(last) => self.queue.acknowledge(name, last),
             Content::AllFiring | Content::Heartbeat => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::id::NodeId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
 use starling_api::times;
 use starling_core::Core;
@@ -25,6 +25,14 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
         return Vec::new();
     }
     let mut all = core.job_conditions(now.wall);
+    // A failed job also stays after it was started again, or after its container was removed.
+    let is_current = |job: JobId| {
+        core.state().spec_of(&job).is_some_and(|(_, spec)| reader.can_run_again(&job, spec))
+    };
+    all.retain(|condition| {
+        let problem = condition.problem();
+        problem.code != Code::TaskFailed || problem.job.is_some_and(is_current)
+    });
     all.extend(core.state().nodes().filter_map(|(node, _)| lost(core, now, node)));
     all.extend(clocks(core));
     all.extend(crate::jobs::conflicts::conditions(reader));

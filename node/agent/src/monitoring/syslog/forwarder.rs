@@ -39,7 +39,7 @@ pub(super) async fn run(
     syslog: &Syslog,
     configured: &Configured,
     positions: &mut Positions,
-    starts: &mut broadcast::Receiver<Started>,
+    starts: &mut broadcast::Receiver<(WallTime, Started)>,
 ) -> Result<(), Gone> {
     let (agent, settings) = (&syslog.agent, &configured.settings);
     let Ok(server) = settings.server() else { return std::future::pending().await };
@@ -50,6 +50,8 @@ pub(super) async fn run(
     writer.spawn(write(connection, queue, sent));
     let (mut waiting, mut save) =
         (VecDeque::from_iter(positions.tasks().keys().cloned()), tokio::time::interval(SAVE_EVERY));
+    // The subscription also has the starts from before forwarding was on. `since` is by another clock.
+    let not_before = configured.since.min(wall_now());
     let mut found = running(agent).await?;
     loop {
         for (id, position) in describe(agent, std::mem::take(&mut found)).await? {
@@ -63,7 +65,7 @@ pub(super) async fn run(
         }
         tokio::select! {
             started = starts.recv() => match started {
-                Ok(started) => found.push(started),
+                Ok((at, started)) => found.extend((at >= not_before).then_some(started)),
                 Err(RecvError::Lagged(_)) => found = running(agent).await?,
                 Err(RecvError::Closed) => return Err(Gone),
             },

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, Entry, LastRestart, Outcome, Record, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
 use gossip_core::health::{Health, HealthSpec};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{DrawId, Message};
@@ -363,7 +363,7 @@ impl Allocations {
         it.phase = Phase::Waiting(now.moment + pause);
         it.streak = it.streak.saturating_add(is_to_blame.into());
         it.restarts = it.restarts.saturating_add(1);
-        it.claim.last_restart = Some(LastRestart::new(end.clone(), now.wall, it.streak).into());
+        it.note_restart(end.clone(), now.wall);
         let claim = it.say(ClaimState::Waiting { last: end.clone() }, now.wall);
         out.push(Effect::Tell(What::of_claim(cx.cluster.me(), &claim)));
         out.append(vec![Entry::Fact(Record::Claim(claim))]);

@@ -15,11 +15,12 @@ use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+const REASONS_MAX: usize = 3;
 
 pub(super) struct Progress {
     /// The node's id.
     node: String,
-    /// The jobs that had a task on it.
+    /// The jobs that had a task on it. Global ones are left out: they leave last, and do not move.
     jobs: BTreeSet<JobId>,
     shown: String,
 }
@@ -32,6 +33,14 @@ async fn look(node: &str, client: &mut Client) -> Result<(NodeView, Vec<TaskView
     Ok((view, tasks.items.into_iter().filter(|task| !task.ended).collect()))
 }
 
+/// `None` if it was removed.
+async fn detail(job: JobId, client: &mut Client) -> Result<Option<JobDetail>, Failed> {
+    match client.get(&format!("/v1/jobs/{job}")).await {
+        Err(failed) if failed.code() == Some("no_such_job") => Ok(None),
+        answer => answer?.parse().map(Some),
+    }
+}
+
 fn names(tasks: &[TaskView]) -> String {
     few(tasks.iter().map(|task| task.task.clone()).collect()).join(", ")
 }
@@ -39,11 +48,12 @@ fn names(tasks: &[TaskView]) -> String {
 impl Progress {
     pub(super) async fn before(node: &str, client: &mut Client) -> Result<Self, Failed> {
         let (view, tasks) = look(node, client).await?;
-        Ok(Self {
-            node: view.id.to_string(),
-            jobs: tasks.iter().map(|task| task.job).collect(),
-            shown: String::new(),
-        })
+        let mut jobs = BTreeSet::new();
+        for job in tasks.iter().map(|task| task.job).collect::<BTreeSet<_>>() {
+            let spec = detail(job, client).await?.and_then(|detail| detail.spec);
+            jobs.extend(spec.filter(|spec| !spec.global).map(|_| job));
+        }
+        Ok(Self { node: view.id.to_string(), jobs, shown: String::new() })
     }
 
     fn show(&mut self, line: String, out: Output) {
@@ -70,9 +80,13 @@ impl Progress {
             if has_begun && !view.draining {
                 break (view.name, tasks);
             }
-            let reason = tasks.iter().find(|task| !task.detail.is_empty());
-            let reason =
-                reason.map(|task| format!("; {}: {}", task.task, task.detail)).unwrap_or_default();
+            let waiting = tasks
+                .iter()
+                .filter(|task| self.jobs.contains(&task.job) && !task.detail.is_empty());
+            let reason: String = waiting
+                .take(REASONS_MAX)
+                .map(|task| format!("; {}: {}", task.task, task.detail))
+                .collect();
             let left = if tasks.is_empty() { "volumes".to_owned() } else { names(&tasks) };
             self.show(format!("{name} still has {left}{reason}"), out);
         };
@@ -97,19 +111,15 @@ impl Progress {
         client: &mut Client,
         out: Output,
     ) -> Result<(), Failed> {
-        loop {
-            let JobDetail { view, spec, .. } = match client.get(&format!("/v1/jobs/{job}")).await {
-                Err(failed) if failed.code() == Some("no_such_job") => return Ok(()),
-                answer => answer?.parse()?,
-            };
-            if spec.is_some_and(|spec| spec.global) || is_ready(&view, false, client).await? {
-                return Ok(());
-            }
+        while let Some(JobDetail { view, .. }) = detail(job, client).await?
+            && !is_ready(&view, false, client).await?
+        {
             self.show(
                 format!("{}: {} of {} ready", view.reference(), view.ready, view.wanted),
                 out,
             );
             tokio::time::sleep(LOOK_EVERY).await;
         }
+        Ok(())
     }
 }

@@ -161,7 +161,7 @@ impl Rollout {
                 complaint = complaint.because(format!("{}: {}", opinion.name, opinion.reason));
             }
         }
-        complaint = complaint.because("the remaining replicas keep running the previous version");
+        complaint = complaint.because("any remaining replicas keep running the previous version");
         let logs = format!("starling logs {0}, starling why {0}", self.name);
         let back = format!("starling rollout undo {}   rolls back", self.name);
         Some(complaint.hint(format!("{logs}\n{back}")))
