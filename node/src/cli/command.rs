@@ -159,8 +159,10 @@ pub(super) enum Command {
     )]
     Jobs(ps::JobsArgs),
     /// Show a job's logs
-    #[command(after_help = "Examples:\n  starling logs web\n  starling logs -f -n 20 web.2\n  \
-        starling logs --since 10m -t web | grep error\n  starling logs --previous web")]
+    #[command(
+        after_help = "Examples:\n  starling logs -f -n 20 web.2\n  starling logs --previous web\n  \
+        starling logs --since 10m -t web | grep error"
+    )]
     Logs(logs::LogsArgs),
     /// Run a command in a running task
     #[command(

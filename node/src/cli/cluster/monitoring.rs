@@ -18,13 +18,12 @@ use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::{Answer, Client, Patience};
 
-pub(crate) const ABOUT_ALERT: &str = "One node sends each problem of `starling status` and its end. \
+pub(crate) const ABOUT_ALERT: &str = "One node sends each problem that `status` lists, and its end. \
     Another takes over when it fails. URLs are stored encrypted.\n\n\
     Examples:\n  \
     starling alert add https://ntfy.example.org/shop\n  \
     starling alert add --format alertmanager http://192.0.2.9:9093\n  \
-    starling alert add --heartbeat - < heartbeat-url.txt\n  \
-    starling alert ls";
+    starling alert add --heartbeat - < heartbeat-url.txt";
 
 pub(crate) const ABOUT_SYSLOG: &str = "Each node sends the output of its tasks as RFC 5424 messages. \
     A slow or unreachable server never blocks a task.\n\n\

@@ -9,7 +9,7 @@ use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::contexts::{self, LOCAL};
 
-pub(crate) const ABOUT: &str = "`starling login` saves a context. Commands try each known member of \
+pub(crate) const ABOUT: &str = "`login` saves a context. Commands try each known member of \
     its cluster until one answers. Without `context use`, they use this host's agent, or the latest \
     login if this host is not a node.\n\n\
     Examples:\n  \
