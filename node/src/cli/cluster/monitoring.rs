@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use gossip_core::moment::WallTime;
+use starling_api::job::listed;
 use starling_api::text::segment;
 use starling_api::times;
 use starling_api::types::monitoring::{AddAlert, AlertFormat, AlertView, SyslogSettings};
@@ -92,7 +93,7 @@ fn text(what: &str, bytes: std::io::Result<Vec<u8>>) -> Result<String, Complaint
     let unreadable =
         |why: String| Complaint::new("bad_file", format!("cannot read {what}")).because(why);
     let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
-    String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))
+    Ok(listed::text(bytes).map_err(unreadable)?.trim_start_matches('\u{feff}').to_owned())
 }
 
 fn report(answer: &Answer, out: Output, done: impl FnOnce(&str) -> String) -> Result<u8, Failed> {
