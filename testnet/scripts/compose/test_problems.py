@@ -20,7 +20,7 @@ def test_failed_service_is_listed_until_it_is_stopped(cluster):
     failed.define({"app": service("sleep 1; exit 3")})
     failed.compose("up", "-d")
     eventually("the problems", listed, [("task_failed", "failed-app")])
-    failed.compose("stop")
+    cluster.first.cli("stop", "failed-app")
     eventually("the problems", listed, [])
 
 

@@ -91,7 +91,7 @@ def test_networks_inside_the_range(cluster):
 
 @pytest.mark.destroys_cluster
 def test_new_cluster_avoids_a_site_that_covers_the_range(cluster):
-    host = cluster.hosts[-1]
+    host = cluster.hosts[1]
     host.power_off()
     host.power_on()
     run(*host.prefix, "ip", "route", "add", "10.0.0.0/8", "via", "192.0.2.254")

@@ -32,6 +32,8 @@ EXCLUDED = (
     "update_node",
     # These would dial generated addresses.
     "add_address",
+    "add_alert",
+    "configure_syslog",
     "seek_members",
     "configure_backups",
     "list_backups",
