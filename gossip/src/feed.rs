@@ -219,6 +219,8 @@ pub(crate) struct Feed {
     bulletins: bulletins::Bulletins,
     errands: errands::Errands,
     seeking: seeking::Seeking,
+    /// Pending dials to the addresses of the token that this node joined with.
+    seed_dials: BTreeMap<ConnectionId, Multiaddr>,
     throng: throng::Throng,
     /// How soon news is handed on.
     pace: pace::Pace,
@@ -280,6 +282,7 @@ impl Feed {
             bulletins: bulletins::Bulletins::default(),
             errands: errands::Errands::default(),
             seeking: seeking::Seeking::default(),
+            seed_dials: BTreeMap::new(),
             throng: throng::Throng::new(now),
             pace: pace::Pace::new(now),
             is_short_of_peers: true,

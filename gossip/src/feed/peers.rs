@@ -10,10 +10,10 @@ use std::time::Instant;
 use gossip_core::id::NodeId;
 use gossip_core::watch::{Input, Need};
 use gossip_core::wire::Frame;
-use libp2p::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, Swarm, SwarmEvent};
+use libp2p::{Multiaddr, PeerId};
 
 use crate::admission::refusal_log::Line;
 use crate::api::{Event, Peer, Transport};
@@ -51,15 +51,20 @@ impl Feed {
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.seeking.has_led(connection_id);
+                self.seed_dials.remove(&connection_id);
                 self.on_connected(peer_id, connection_id, &endpoint, inlets);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
                 let was_dead = self.on_closed(&peer_id, connection_id, num_established);
                 if let Some(node) = peer_ids::node_of(&peer_id).filter(|_| was_dead) {
                     self.greet(node);
+                    // A pull may have been written to the dead connection.
+                    self.sync.forget_pulls(&node);
+                    self.pull(node, Instant::now());
                 }
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
+                self.seed_dials.remove(&connection_id);
                 tracing::debug!(%peer, %error, "cannot connect");
                 let now = Instant::now();
                 if let Some(node) = self.meetings.was_for(connection_id) {
@@ -69,6 +74,7 @@ impl Feed {
                 }
             }
             SwarmEvent::OutgoingConnectionError { connection_id, .. } => {
+                self.seed_dials.remove(&connection_id);
                 self.seeking.has_failed(connection_id, Instant::now());
             }
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
@@ -232,6 +238,20 @@ impl Feed {
         }
     }
 
+    /// Dials an address of the token, unless a dial to it is pending. Dials that wait for admission
+    /// together all succeed at once, and would exceed the limit of connections per peer.
+    fn dial_seed(&mut self, address: Multiaddr, swarm: &mut Swarm<Behaviour>) {
+        if self.seed_dials.values().any(|pending| *pending == address) {
+            return;
+        }
+        let options =
+            DialOpts::unknown_peer_id().address(address.clone()).allocate_new_port().build();
+        let id = options.connection_id();
+        if swarm.dial(options).is_ok() {
+            self.seed_dials.insert(id, address);
+        }
+    }
+
     /// Dials whoever is due; or `only` that one, if it is.
     pub(super) fn dial(
         &mut self,
@@ -260,10 +280,10 @@ impl Feed {
                     .build(),
                 // Whom the token names may be connected before its card is here.
                 None if !self.connections.is_empty() => continue,
-                None => match dial.addresses.into_iter().next() {
-                    Some(at) => DialOpts::unknown_peer_id().address(at).allocate_new_port().build(),
-                    None => continue,
-                },
+                None => {
+                    dial.addresses.into_iter().for_each(|at| self.dial_seed(at, swarm));
+                    continue;
+                }
             };
             // One that is being dialed already is heard of when that is over.
             let dialed = match swarm.dial(options) {

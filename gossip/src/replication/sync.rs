@@ -95,6 +95,11 @@ impl Sync {
 
     pub(crate) fn peer_down(&mut self, peer: &NodeId) {
         self.peers.remove(peer);
+        self.forget_pulls(peer);
+    }
+
+    /// What was requested from `peer` may be requested again at once.
+    pub(crate) fn forget_pulls(&mut self, peer: &NodeId) {
         self.pulls.retain(|_, pull| pull.from != *peer);
     }
 
@@ -213,7 +218,7 @@ impl Sync {
             log.node != *peer || self.pulls.get(log).is_some_and(|pull| pull.from == *peer)
         };
         if logs.iter().any(is_answer) {
-            self.pulls.retain(|_, pull| pull.from != *peer);
+            self.forget_pulls(peer);
         }
     }
 

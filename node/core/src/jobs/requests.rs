@@ -26,6 +26,10 @@ use crate::view::View;
 /// How long an answer waits for other members' fsync.
 const REPLICATE_FOR: Duration = Duration::from_secs(2);
 
+/// No request times out this soon after the agent's start. After a power cut, members admit it only
+/// once they have found its previous connections dead.
+const REJOIN_WITHIN: Duration = Duration::from_secs(6);
+
 /// The most asks that wait at once; more are refused.
 const ASKS_MAX: usize = 4096;
 
@@ -223,6 +227,8 @@ impl Jobs {
     }
 
     pub(crate) fn tick_asks(&mut self, cluster: &Cluster, now: Now, out: &mut Outbox) {
+        let rejoined = cluster.started() + REJOIN_WITHIN;
+        self.asks.waiting.values_mut().for_each(|ask| ask.until = ask.until.max(rejoined));
         let due = |ask: &Waiting| ask.until <= now.moment && ask.durable;
         let late: Vec<_> =
             self.asks.waiting.iter().filter(|(_, ask)| due(ask)).map(|(t, _)| *t).collect();

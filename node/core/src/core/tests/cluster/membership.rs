@@ -85,6 +85,8 @@ fn a_removal_that_only_the_removed_confirms_is_not_replicated() {
     let node = cluster.logs[1].node;
     cluster.ask(0, removal(node));
     cluster.run(3_000);
+    assert_eq!(cluster.replies, [], "a new agent waits for members to admit it");
+    cluster.run(4_000);
     let kept = crate::effect::Kept { by: Vec::new(), is_enough: false };
     assert_eq!(cluster.replies, [Reply::NodeRemoved { node, kept }]);
 }
