@@ -37,10 +37,10 @@ use crate::volumes::VolumeManager;
 
 pub(super) const PATH: &str = "/v1/local/problems";
 
-const OBSERVE_EVERY: Duration = Duration::from_secs(3);
+const STEP_EVERY: Duration = Duration::from_secs(3);
 /// After an observation the loop rests this many times as long, which bounds its share of the CPU.
 const REST_FACTOR: u32 = 50;
-const REST_MAX: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_secs(9);
 const FETCH_WITHIN: Duration = Duration::from_secs(4);
 /// The most problems that one host reports.
 const HOST_PROBLEMS_MAX: usize = 100;
@@ -70,12 +70,14 @@ struct Reports {
     own: Vec<Problem>,
     own_digest: Option<u64>,
     others: BTreeMap<NodeId, (u64, Vec<Problem>)>,
+    /// The whole list at the last observation.
+    latest: Vec<Problem>,
 }
 
 /// The result of one observation.
 #[derive(Debug)]
 pub(crate) struct Observed {
-    pub(super) problems: Vec<Problem>,
+    problems: Vec<Problem>,
     host: Vec<Condition>,
     cluster: Vec<Condition>,
 }
@@ -160,16 +162,26 @@ impl Problems {
         let mut reports = locked(&self.reports);
         all.extend(reports.others.values().flat_map(|(_, problems)| problems).chain(&own).cloned());
         (reports.own_digest, reports.own) = (digest(&own), own);
-        Ok(Observed { problems: problems::merge(all), host, cluster })
+        reports.latest = problems::merge(all);
+        Ok(Observed { problems: reports.latest.clone(), host, cluster })
+    }
+
+    /// The result of the last observation.
+    pub(super) fn latest(&self) -> Vec<Problem> {
+        locked(&self.reports).latest.clone()
     }
 
     /// Runs until the agent stops.
     pub(crate) async fn run(self) -> Result<(), Gone> {
+        let mut due = Instant::now();
         loop {
             let began = Instant::now();
-            self.observe().await?;
-            let rest = (began.elapsed() * REST_FACTOR).clamp(OBSERVE_EVERY, REST_MAX);
-            tokio::join!(self.fetch(), tokio::time::sleep(rest)).0?;
+            if began >= due {
+                self.observe().await?;
+                due = Instant::now() + (began.elapsed() * REST_FACTOR).min(REST_MAX);
+            }
+            // A fetch is cheap, so a busy node learns of other hosts' problems as soon as an idle one.
+            tokio::join!(self.fetch(), tokio::time::sleep(STEP_EVERY)).0?;
         }
     }
 
