@@ -231,6 +231,9 @@ async fn a_record_that_does_not_hold_is_left_out_and_named_in_status() {
         warnings.contains("rogue wrote an invalid record") && warnings.contains("it is no change")
     };
     until("all name it", || hosts.iter().all(named));
+    let problems = hosts[1].json(&["status"])["problems"].take();
+    let mut codes = problems.as_array().into_iter().flatten().map(|problem| &problem["code"]);
+    assert!(codes.any(|code| code == "invalid_records"), "{problems}");
     hosts[0].crash_agent();
     hosts[0].up();
     until("it is still named after a restart", || named(&hosts[0]));

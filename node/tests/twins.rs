@@ -68,6 +68,9 @@ fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
         });
     }
     assert!(start.elapsed() < NOTICED_WITHIN, "{:?}", start.elapsed());
+    let is_listed =
+        |spaces: &Spaces| spaces.ok("h0", &["status", "--json"]).contains("\"duplicate_identity\"");
+    spaces.until("another member lists the problem", is_listed);
     // A copy that is not told so in its first seconds starts what it held, and stops it then.
     spaces.until("nothing runs twice", |_| running(&mark) == 2);
     for host in ["h1", "h2"] {
@@ -102,6 +105,7 @@ fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
     // That nobody confirms it in time while the copy starts again is no harm.
     spaces.starling("h0", &more);
     spaces.until("it takes work", |spaces| spaces.ok("h0", &["ps", "last"]).contains("h2"));
+    spaces.until("the problem clears", |spaces| !is_listed(spaces));
 }
 
 #[test]

@@ -18,7 +18,7 @@ from ..common.hosts import Host, partitioned, wait_for_members
 from ..frameworks.wire import Json
 from ..network.lab import certificate, dropping
 from ..network.steps import TUNNEL_PORT
-from ..volumes.steps import BUSYBOX, RUN, run_batch, start_service
+from ..volumes.steps import BUSYBOX, RUN, eventually, run_batch, start_service
 from .steps import (
     HEALTH_CHECKED,
     READY_CHECKED,
@@ -128,6 +128,44 @@ def conflicting_updates(cluster: Cluster, host: Host) -> Fault:
     wait_for_members(cluster.hosts)
     yield Expected("conflict", "warning", "cluster")
     cluster.first.cli("update", "-d", "contested", "-e", "SIDE=both")
+
+
+@contextmanager
+def missing_secret(cluster: Cluster, host: Host) -> Fault:
+    """One side of a partition forcibly removes a secret that the other starts to use."""
+    first = cluster.first
+    host.cli("secret", "create", "key", "-", stdin="value")
+    eventually("the secret", lambda: "key" in first.cli("secret", "ls", "-q").stdout.split(), True)
+    with partitioned(host):
+        host.cli("secret", "rm", "--force", "--ack", "local", "key")
+        start_service(cluster, "keyless", *on(first), "--secret", "key")
+    wait_for_members(cluster.hosts)
+    yield Expected("object_missing", "warning", "keyless", _job_fields(first, "keyless"))
+    first.cli("secret", "create", "key", "-", stdin="value")
+
+
+@contextmanager
+def split_volume(cluster: Cluster, host: Host) -> Fault:
+    """One side of a partition gives each replica a copy, and the other declares one for all."""
+    first, others = cluster.first, [it.name for it in cluster.hosts if it is not host]
+    spread = ["--replicas-max-per-node", "1", "--constraint", f"node.hostname!={host.name}"]
+    with partitioned(host):
+        host.cli("volume", "create", "twice", check=False)
+        start_service(cluster, "writers", *spread, "-v", "twice:/data", replicas=2)
+        eventually("the replicas", lambda: sorted(first.running_on("writers")), others)
+    wait_for_members(cluster.hosts)
+    yield Expected("volume_split", "critical", "twice", {"namespace": "default"})
+    first.cli("rm", "writers")
+    remove = ["volume", "rm", "twice", "--node", others[0]]
+    eventually("the removal of a copy", lambda: first.cli(*remove, check=False).returncode, 0)
+
+
+@contextmanager
+def disabled_forwarding(host: Host) -> Fault:
+    switch = "net.ipv4.conf.eth0.forwarding"
+    run(*host.prefix, "sysctl", "-w", f"{switch}=0")
+    yield Expected("network_fault", "warning", host.name, {"node": host.name})
+    run(*host.prefix, "sysctl", "-w", f"{switch}=1")
 
 
 @contextmanager

@@ -219,6 +219,30 @@ def test_faults_of_jobs_data_and_network(cluster):
     expect_no_problems(cluster)
 
 
+@pytest.mark.destroys_cluster
+def test_faults_of_partitions_and_administrators(cluster):
+    n1, _, n3 = cluster.hosts
+    started = time.time()
+    with watching(cluster.hosts) as first_seen, ExitStack() as repairs:
+        causes = [
+            faults.missing_secret(cluster, n3),
+            faults.split_volume(cluster, n3),
+            faults.disabled_forwarding(n1),
+        ]
+        expected = [repairs.enter_context(cause) for cause in causes]
+        expect_listed_in_time(cluster.hosts, expected, first_seen)
+        expect_described(n3, expected, started)
+        expect_in_status_and_metrics(n3, expected)
+    expect_no_problems(cluster)
+
+    # Only the removed host lists its removal.
+    n1.cli("node", "rm", "--force", n3.name)
+    wait_for_problem(n3, "node_removed", n3.name, LISTED_WITHIN)
+    n3.cli("down")
+    n3.cli("join", "--new", n1.cli("invite", "-q").stdout.strip(), "--mdns=false", *n3.flags)
+    expect_no_problems(cluster)
+
+
 @pytest.mark.slow
 @pytest.mark.destroys_cluster
 def test_late_backup(cluster):
