@@ -1,6 +1,7 @@
 """Contexts, listener changes, drains, the removal of schedules, and host usage."""
 
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -37,6 +38,18 @@ def test_context_falls_back_to_another_member(cluster):
     assert client.json("status")["name"] in ("n2", "n3")
     client.cli(*RUN, "-d", "--name", "remote", BUSYBOX, "true")
     eventually("the jobs", lambda: [job["name"] for job in n2.items("jobs", "-a")], ["remote"])
+
+
+def test_login_of_a_released_client_keeps_working(cluster):
+    """Released clients keep one login, in the plain file operator.json."""
+    n1, client = cluster.first, laptop(cluster, "upgraded")
+    log_in(client, n1, "site")
+    directory = Path(client.env["HOME"], ".config/starling")
+    (directory / "contexts/site.json").replace(directory / "operator.json")
+    assert client.json("--peer", n1.address, "status")["name"] == "n1"
+    [released] = {item["name"] for item in client.items("context", "ls")} - {"local"}
+    log_in(client, n1, "second")
+    assert client.json("--context", released, "status")["cluster"] == n1.json("status")["cluster"]
 
 
 @pytest.mark.destroys_cluster
