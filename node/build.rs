@@ -1,4 +1,5 @@
-//! Records the commit that the binary is built from, so that two builds can be told apart.
+//! Records the commit that the binary is built from, so that two builds can be told apart, and sets
+//! how debug builds are linked.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,6 +22,11 @@ fn checked_out() -> Option<String> {
 }
 
 fn main() {
+    // Relocating a position-independent debug build takes most of a command's time, and the tests
+    // run many thousands.
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     println!("cargo::rerun-if-env-changed=STARLING_BUILD_COMMIT");
     let commit = std::env::var("STARLING_BUILD_COMMIT").ok().or_else(checked_out);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
