@@ -226,7 +226,10 @@ def test_each_format_gets_one_alert_for_a_flapping_task(cluster, server):
             wait_for_problem(other, "alert_undelivered", name)
             assert receiver(other, name)["error"] and receiver(other, name)["queued"] >= 2
         assert server.at(f"/moved/{SECRET}") and not server.at("/target")
-        assert receiver(other, "hook")["last_delivery"] >= resolved["at"]
+        # The sender records a delivery at its next step.
+        eventually(
+            "the delivery", lambda: receiver(other, "hook")["last_delivery"] >= resolved["at"], True
+        )
         expect_url_hidden(cluster, stored="flapping")
         n1.cli("alert", "rm", "refused")
         wait_for_no_problem(other, "refused")

@@ -70,14 +70,12 @@ struct Reports {
     own: Vec<Problem>,
     own_digest: Option<u64>,
     others: BTreeMap<NodeId, (u64, Vec<Problem>)>,
-    /// The whole list at the last observation.
-    latest: Vec<Problem>,
 }
 
 /// The result of one observation.
 #[derive(Debug)]
 pub(crate) struct Observed {
-    problems: Vec<Problem>,
+    pub(super) problems: Vec<Problem>,
     host: Vec<Condition>,
     cluster: Vec<Condition>,
 }
@@ -162,13 +160,7 @@ impl Problems {
         let mut reports = locked(&self.reports);
         all.extend(reports.others.values().flat_map(|(_, problems)| problems).chain(&own).cloned());
         (reports.own_digest, reports.own) = (digest(&own), own);
-        reports.latest = problems::merge(all);
-        Ok(Observed { problems: reports.latest.clone(), host, cluster })
-    }
-
-    /// The result of the last observation.
-    pub(super) fn latest(&self) -> Vec<Problem> {
-        locked(&self.reports).latest.clone()
+        Ok(Observed { problems: problems::merge(all), host, cluster })
     }
 
     /// Runs until the agent stops.

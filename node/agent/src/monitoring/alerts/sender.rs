@@ -135,7 +135,7 @@ impl Sender {
         while let Some(Ok((receiver, content, result))) = self.deliveries.try_join_next() {
             self.finish(now, &receiver, content, result);
         }
-        let problems = alerts.problems.latest();
+        let problems = alerts.problems.observe().await?.problems;
         for notification in self.damping.step(now, problems, &mut self.queue.firing) {
             self.queue.push(notification);
         }
