@@ -167,7 +167,7 @@ pub struct MountOptions {
     pub devices: bool,
     /// The user and group of a tmpfs's root directory.
     pub owner: (u32, u32),
-    /// Bind: the source is a file that was written for this container alone. It is given to `owner`,
+    /// Bind: the source is a tree that was written for this container alone. It is given to `owner`,
     /// and may be run. Its tmpfs need not support idmapped mounts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_staged: bool,

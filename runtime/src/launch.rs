@@ -218,6 +218,9 @@ pub struct Launch {
     /// paths. The files must exist as long as the task runs, because `exec` reads them again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_files: BTreeMap<String, PathBuf>,
+    /// Files that replace arguments, by position, for the same reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub argv_files: Vec<(usize, PathBuf)>,
     /// Where it starts; a process in its own scratch directory and a container in
     /// `/` when none is given.
     pub directory: Option<PathBuf>,
@@ -287,6 +290,7 @@ impl Launch {
             argv: argv.into_iter().map(Into::into).collect(),
             env: BTreeMap::new(),
             env_files: BTreeMap::new(),
+            argv_files: Vec::new(),
             directory: None,
             stop_signal: libc::SIGTERM,
             limits: Limits::default(),
@@ -303,8 +307,13 @@ impl Launch {
         }
     }
 
-    /// Reads `env_files` into `env`. The launch must not be stored or logged afterwards.
+    /// Reads `env_files` and `argv_files`. The launch must not be stored or logged afterwards.
     pub(crate) fn load_env_files(&mut self) -> std::io::Result<()> {
+        for (at, path) in &self.argv_files {
+            if let Some(word) = self.argv.get_mut(*at) {
+                *word = std::fs::read_to_string(path)?;
+            }
+        }
         for (name, path) in &self.env_files {
             self.env.insert(name.clone(), std::fs::read_to_string(path)?);
         }

@@ -61,6 +61,7 @@ impl Shared {
     fn move_bridge(
         &self,
         old: &Bridge,
+        plan: &Plan,
         config: &Config,
         avoid: &[Subnet],
     ) -> Result<Arc<Bridge>, String> {
@@ -69,6 +70,7 @@ impl Shared {
         let detached = tasks.keys().try_for_each(|task| old.detach(task));
         self.loans.close();
         let new = self.loans.bridge_avoiding(avoid)?;
+        new.set_filter(&plan.filter).map_err(|error| crate::order::chain(&error))?;
         for id in tasks.keys().filter_map(|task| task.parse::<TaskId>().ok()) {
             let Ok(namespace) = network_namespace(&self.tasks, &self.host.boot, &id) else {
                 continue;
@@ -90,7 +92,7 @@ impl Shared {
             && bridge.should_move(&avoid).unwrap_or(false)
         {
             *slot = None;
-            bridge = self.move_bridge(&bridge, config, &avoid)?;
+            bridge = self.move_bridge(&bridge, &plan, config, &avoid)?;
         }
         let (mut ingress, own_ports) =
             (self.loans.ingress(), |task: &str| self.loans.own_ports(task));

@@ -9,6 +9,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
 use crate::control::Runtime;
@@ -211,6 +212,30 @@ impl Runtime {
         patience: std::time::Duration,
     ) -> Result<Session, ExecError> {
         inside::open(self, id, Deed::Probe { port, path, patience }).await
+    }
+
+    /// Opens a TCP connection from the network of a running container. Needs root.
+    pub async fn connect(
+        &self,
+        id: &TaskId,
+        to: std::net::SocketAddr,
+    ) -> io::Result<tokio::net::TcpStream> {
+        let (runtime, id) = (self.clone(), id.clone());
+        let open = move || {
+            let shared = runtime.shared();
+            let create = || if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+            let launch = record::read_launch(spare::hold(&shared.tasks, &id)?.as_fd())
+                .map_err(io::Error::other)?;
+            if matches!(&launch.place, Place::Container(container) if container.network == crate::Network::Host)
+            {
+                return create();
+            }
+            let network =
+                crate::supervisor::network_namespace(&shared.tasks, &shared.host.boot, &id)
+                    .map_err(io::Error::other)?;
+            crate::net::within(network.as_fd(), create)?
+        };
+        tokio::task::spawn_blocking(open).await??.connect(to).await
     }
 
     /// The processes of a running task, its first one first.

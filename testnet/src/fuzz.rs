@@ -88,8 +88,12 @@ pub enum Kind {
     Manifest,
     /// A Kubernetes object in protobuf.
     Protobuf,
-    /// A strategic merge patch.
+    /// The frames of `kubectl port-forward`.
+    Spdy,
+    /// A JSON patch, merge patch or strategic merge patch.
     Patch,
+    /// The configuration of a server-side apply.
+    Apply,
     /// A Kubernetes label selector.
     Selector,
     /// A call of a Mesos scheduler or executor.
@@ -158,7 +162,9 @@ impl Input {
             Kind::Compose,
             Kind::Manifest,
             Kind::Protobuf,
+            Kind::Spdy,
             Kind::Patch,
+            Kind::Apply,
             Kind::Selector,
             Kind::MesosCall,
             Kind::MarathonApp,
@@ -200,7 +206,9 @@ impl Kind {
             Self::Compose => "compose",
             Self::Manifest => "manifest",
             Self::Protobuf => "protobuf",
+            Self::Spdy => "spdy",
             Self::Patch => "patch",
+            Self::Apply => "apply",
             Self::Selector => "selector",
             Self::MesosCall => "mesos-call",
             Self::MarathonApp => "marathon-app",
@@ -253,7 +261,9 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Compose => parsers::clients::compose(&String::from_utf8_lossy(bytes)),
         Kind::Manifest => parsers::clients::manifest(&String::from_utf8_lossy(bytes)),
         Kind::Protobuf => parsers::clients::protobuf(bytes),
+        Kind::Spdy => parsers::clients::spdy(bytes),
         Kind::Patch => parsers::clients::patch(bytes),
+        Kind::Apply => parsers::clients::apply(bytes),
         Kind::Selector => parsers::clients::selector(&String::from_utf8_lossy(bytes)),
         Kind::MesosCall => parsers::clients::mesos_call(bytes),
         Kind::MarathonApp => parsers::clients::marathon_app(&String::from_utf8_lossy(bytes)),

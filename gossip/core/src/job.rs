@@ -9,6 +9,7 @@ pub mod labels;
 pub mod limits;
 pub mod namespace;
 pub mod object_ref;
+pub mod pod;
 pub mod pool;
 pub mod quota;
 pub mod resource_set;

@@ -20,6 +20,7 @@ pub mod replica;
 pub mod sign;
 
 // The short paths that other crates import.
+pub use job::pod::{self, label_selector};
 pub use job::{
     constraint, container, dns as names, gpus, health, labels, limits, namespace, object_ref, pool,
     quota, resource_set, resources, restart, schedule, slot, spec, spread,

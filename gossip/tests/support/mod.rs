@@ -76,6 +76,7 @@ pub(crate) fn claim(job: JobId, index: u32) -> Claim {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),

@@ -16,6 +16,24 @@ pub struct Principal {
     pub(crate) namespace: Option<String>,
     /// Set for a user of this host who asks directly, and so may be granted its paths.
     pub(crate) host_user: Option<u32>,
+    /// Set for a pod that calls the Kubernetes API.
+    pub(crate) account: Option<Box<Account>>,
+}
+
+/// The Kubernetes service account of a pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// Whether a token of one namespace wrote the pod. It then has no rights in others.
+    pub(crate) is_confined: bool,
+}
+
+impl Account {
+    pub(crate) fn principal(&self, namespace: Option<&str>) -> Principal {
+        let name = format!("serviceaccount:{}:{}", self.namespace, self.name);
+        Principal { account: Some(self.clone().into()), ..Principal::deployer(&name, namespace) }
+    }
 }
 
 impl Principal {
@@ -44,11 +62,12 @@ impl Principal {
             role: Role::Deployer,
             namespace: None,
             host_user: None,
+            account: None,
         }
     }
 
     pub(crate) fn admin(name: String) -> Self {
-        Self { name, role: Role::Admin, namespace: None, host_user: None }
+        Self { name, role: Role::Admin, namespace: None, host_user: None, account: None }
     }
 
     /// Stands for a deployer whose request is carried out later, or on another node.
@@ -58,6 +77,7 @@ impl Principal {
             role: Role::Deployer,
             namespace: namespace.map(str::to_owned),
             host_user: None,
+            account: None,
         }
     }
 
@@ -68,6 +88,7 @@ impl Principal {
             role,
             namespace: (role != Role::Admin).then(|| namespace.to_owned()),
             host_user: None,
+            account: None,
         }
     }
 

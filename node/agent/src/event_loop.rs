@@ -446,6 +446,8 @@ pub struct Frontend {
     pub bind_tcp: fn(&Options) -> Result<TcpListeners, Complaint>,
     /// Starts serving the executor API, and returns at once.
     pub serve_executors: fn(&Service, tokio::net::TcpListener),
+    /// Starts serving the Kubernetes API to pods, with this PEM certificate and key.
+    pub serve_pods: fn(&Service, tokio::net::TcpListener, &str),
     /// Starts serving the Docker Engine API to one caller, and returns at once.
     pub serve_docker: fn(&Service, tokio::net::UnixListener, crate::access::Principal),
 }

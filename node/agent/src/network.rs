@@ -16,6 +16,8 @@ mod floating;
 mod launch;
 mod liveness;
 mod plan;
+mod pods;
+mod policies;
 mod ports;
 mod selectors;
 mod subnets;
@@ -72,6 +74,15 @@ impl NetworkManager {
         Self { agent: agent.clone(), hub: hub.into() }
     }
 
+    /// Makes the daemon relay the API address of containers to this port of 127.0.0.1.
+    pub(crate) fn serve_api_at(&self, port: u16) {
+        if locked(&self.hub.api_port).replace(port) != Some(port) {
+            let (manager, stop) = (self.clone(), self.agent.stop.clone());
+            let updated = async move { update(&manager).await };
+            self.agent.tasks.spawn(stop.run_until_cancelled_owned(updated));
+        }
+    }
+
     /// What is wrong with this host's part of the network.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let (name, seen) = (&self.agent.facts.name, locked(&self.hub.seen));
@@ -104,6 +115,7 @@ pub(crate) struct Hub {
     /// Held during an update.
     updater: tokio::sync::Mutex<Updater>,
     seen: Mutex<Seen>,
+    api_port: Mutex<Option<u16>>,
     withdrawn: Mutex<BTreeSet<Leaving>>,
     resolvers: launch::ResolverFiles,
     blocks: liveness::Blocks,
@@ -163,6 +175,7 @@ impl Hub {
             begun: AtomicU64::new(0),
             updater: updater.into(),
             seen: Mutex::default(),
+            api_port: Mutex::default(),
             withdrawn: Mutex::default(),
             resolvers: launch::ResolverFiles::default(),
             blocks: liveness::Blocks::default(),
@@ -276,7 +289,9 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     let answering = directory.peers.iter().filter(|peer| peer.answers_probes);
     let blocks = answering.map(|peer| (peer.id, directory.block(peer.block))).collect();
     hub.blocks.send_if_modified(|known| std::mem::replace(known, blocks) != *known);
-    let has_services = !directory.services.is_empty() || !directory.floating.is_empty();
+    let has_services = !directory.services.is_empty()
+        || !directory.floating.is_empty()
+        || directory.has_only_host_pods;
     updater.is_active |= has_services && hub.obstacle.is_none();
     let (status, name_server) = match &hub.obstacle {
         Some(why) => (directory.has_replicas().then(|| Err(why.clone())), None),

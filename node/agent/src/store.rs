@@ -12,6 +12,7 @@ mod history;
 mod publisher;
 pub(crate) mod pulse;
 mod reader;
+pub(crate) mod roles;
 mod watchers;
 
 use std::sync::Arc;
@@ -46,6 +47,8 @@ pub(crate) enum Question {
     Look(Look),
     /// A task of this node was held still, or goes on.
     Held(runtime::TaskId, bool),
+    /// Something happened to a pod of this node.
+    Report(Box<starling_core::effect::Input>),
     /// A framework did something.
     Framework(Box<FrameworkInput>),
     /// What the network daemon found, for this node's card.
@@ -123,6 +126,10 @@ impl Store {
     /// Tells that a task of this node was held still, or goes on.
     pub(crate) async fn held(&self, task: runtime::TaskId, paused: bool) -> Result<(), Gone> {
         self.questions.send(Question::Held(task, paused)).await.map_err(|_closed| Gone)
+    }
+
+    pub(crate) async fn report(&self, input: starling_core::effect::Input) {
+        let _shutting_down = self.questions.send(Question::Report(input.into())).await;
     }
 
     pub(crate) async fn framework(&self, input: FrameworkInput) -> Result<(), Gone> {

@@ -5,6 +5,7 @@ pub(crate) mod collector;
 pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
+pub(crate) mod pod;
 pub(crate) mod provided;
 pub(crate) mod remains;
 pub(crate) mod sandbox;
@@ -35,6 +36,7 @@ pub(crate) struct Launcher {
     network: NetworkManager,
     /// The Docker API sockets that tasks mount.
     task_sockets: Arc<provided::Sockets>,
+    pods: Arc<pod::Pods>,
     /// Where executors connect, once one has started.
     executors: Arc<OnceCell<SocketAddr>>,
     /// There is at most one for each namespace and kind of access.
@@ -62,6 +64,7 @@ impl Launcher {
             volumes: volumes.clone(),
             network: network.clone(),
             task_sockets: Arc::default(),
+            pods: Arc::default(),
             executors: Arc::default(),
             listeners,
             started: broadcast::Sender::new(STARTS_BEHIND),
@@ -87,4 +90,6 @@ impl Launcher {
 pub(crate) enum Listener {
     Docker(UnixListener, Principal),
     Executors(TcpListener),
+    /// With its certificate and key, as PEM.
+    Pods(TcpListener, String),
 }

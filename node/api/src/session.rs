@@ -89,6 +89,8 @@ pub enum Opening {
         /// (changed) or `D` (deleted), and followed by a NUL byte.
         layer: bool,
     },
+    /// Connect to a TCP port of a container's localhost.
+    Connect { port: u16 },
     /// Unpack a tar archive, which is the input.
     CopyIn {
         /// A directory in the task.

@@ -220,6 +220,9 @@ impl Core {
             }
             Input::Sidecar { id, name, start, end } => self
                 .with_allocations(|it, cx, out| it.sidecar(cx, now, (&id, &name, start), end, out)),
+            Input::Pod(id, event) => {
+                self.with_allocations(|it, cx, out| it.pod_event(cx, now, &id, event, out))
+            }
             Input::Stock(stock) => self.worker.bidding.set_stock(stock),
             Input::Overlay(report) => self.cluster.report_overlay(*report, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {

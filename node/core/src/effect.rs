@@ -55,6 +55,8 @@ pub trait Dice {
 /// Ties an effect to the input that answers it.
 pub type Ticket = u64;
 
+pub use crate::worker::allocations::pods::PodEvent;
+
 /// Something happened.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -104,6 +106,8 @@ pub enum Input {
     },
     /// A launch succeeded.
     Started(AllocationId),
+    /// Something happened to a pod.
+    Pod(AllocationId, PodEvent),
     /// A task that runs was held still, or goes on.
     Held {
         /// Whose.

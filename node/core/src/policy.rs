@@ -3,6 +3,8 @@
 //! *Invariant:* nothing here changes an owner or emits an effect.
 
 pub(crate) mod admission;
+pub(crate) mod affinity;
+pub(crate) mod budgets;
 pub(crate) mod dependencies;
 pub(crate) mod feasibility;
 pub(crate) mod job_status;

@@ -58,6 +58,7 @@ impl Limit {
         count: value_count::of_json,
     };
     pub(crate) const KUBERNETES: Self = Self { count: value_count::of_kubernetes, ..Self::OBJECT };
+    pub(crate) const KUBERNETES_YAML: Self = Self { count: count_yaml, ..Self::OBJECT };
     pub(crate) const FILE: Self = Self {
         bytes: 16 << 20,
         values: FILE_VALUES_MAX,
@@ -71,6 +72,12 @@ impl Limit {
         cost_per_value: 3 * COST_PER_VALUE,
         ..Self::OBJECT
     };
+}
+
+/// Aliases let a short YAML text reach the limit. Most clients send JSON under this media type.
+fn count_yaml(body: &[u8]) -> usize {
+    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok();
+    if is_json { value_count::of_json(body) } else { VALUES_MAX }
 }
 
 /// A body that has not been read. If it is dropped, it is read and discarded: a client that is still

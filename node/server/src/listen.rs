@@ -26,6 +26,7 @@ pub const FRONTEND: Frontend = Frontend {
     start,
     bind_tcp: tcp::bind,
     serve_executors: crate::mesos::executor::serve,
+    serve_pods: tcp::serve_pods,
     serve_docker: |service, socket, principal| {
         crate::docker::serve(service, socket, Some(principal))
     },

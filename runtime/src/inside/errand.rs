@@ -166,7 +166,7 @@ impl Site<'_> {
     fn launch_of(&self, exec: Exec) -> Result<Launch, Word> {
         let mut launch = self.launch.clone();
         let Exec { argv, env, directory, user, streams } = exec;
-        launch.argv = argv;
+        (launch.argv, launch.argv_files) = (argv, Vec::new());
         // The end that the task was launched with has been moved since; this one ends with the task.
         launch.deadline_boot_ns = launch.deadline_boot_ns.map(|_| u64::MAX);
         launch

@@ -13,6 +13,7 @@
 //! Invariant: an address is given to one task at a time, and is free only after no
 //! rule leads there any more.
 
+mod filter;
 mod host;
 mod links;
 mod state;
@@ -35,6 +36,7 @@ use super::forwarding::Guard;
 use super::home;
 use super::host_rules::HostRules;
 use super::nft;
+use super::overlay::Filter;
 use super::plan::{self, BadTag, Family, Names, PlanError, Step};
 use super::publish::{PublishError, check};
 use super::route;
@@ -255,6 +257,13 @@ impl Bridge {
         Ok(route::set_up(&mut state.hands.links, &cable, is_connected)?)
     }
 
+    /// Enforces these policies, also for tasks that are attached later.
+    pub(crate) fn set_filter(&self, filter: &Filter) -> Result<(), StepError> {
+        let mut state = self.state();
+        let is_due = !state.closed && state.filter.set(filter);
+        if is_due { state.write_filter(&self.names, self.range(), None) } else { Ok(()) }
+    }
+
     /// The tasks on the bridge, with their addresses.
     pub fn tasks(&self) -> BTreeMap<String, Ipv4Addr> {
         self.state().held.iter().map(|(task, held)| (task.clone(), held.address)).collect()
@@ -331,6 +340,7 @@ impl Bridge {
         let (number, address) = self.vacant(&state)?;
         let steps = self.steps(task, address, publish)?;
         let spoken = publish.iter().map(|one| one.protocol).collect();
+        state.write_filter(&self.names, self.range(), Some((task, address)))?;
         if guest.is_on_overlay {
             state.isolate(&self.names, self.range(), Some(address));
         }

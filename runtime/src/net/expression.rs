@@ -20,7 +20,7 @@ use crate::container::Protocol;
 use super::addresses::{Prefix6, Subnet};
 use super::publish::number;
 
-pub(super) use self::overlay::Field;
+pub(super) use self::overlay::{Field, octets};
 
 /// Where `payload` starts to count: the header of IP, the header behind it.
 const NETWORK_HEADER: u32 = 1;
@@ -209,11 +209,15 @@ impl Rule {
         self
     }
 
-    fn compare(mut self, must: Must, bytes: Vec<u8>) -> Self {
+    fn compare(self, must: Must, bytes: Vec<u8>) -> Self {
         let operator = match must {
             Must::Be => Operator::Equal,
             Must::NotBe => Operator::NotEqual,
         };
+        self.compare_by(operator, bytes)
+    }
+
+    fn compare_by(mut self, operator: Operator, bytes: Vec<u8>) -> Self {
         self.0.push(Expressions::Cmp(vec![
             Cmp::SourceRegister(Register::Reg1),
             Cmp::Op(operator),

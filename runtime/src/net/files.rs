@@ -105,7 +105,12 @@ pub fn hosts(hostname: &str, address: Option<Ipv4Addr>, extra: &[(String, IpAddr
         .to_owned();
     let own = address.unwrap_or(Ipv4Addr::LOCALHOST);
     let alias = hostname.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
-    let _ = writeln!(text, "{own}\t{hostname}{alias}");
+    // `hostname -f` gives the first name on this line.
+    let full = extra
+        .iter()
+        .find(|(name, other)| *other == own && name.starts_with(&format!("{hostname}.")));
+    let full = full.map(|(name, _)| format!("{name} ")).unwrap_or_default();
+    let _ = writeln!(text, "{own}\t{full}{hostname}{alias}");
     with_hosts(text, extra)
 }
 

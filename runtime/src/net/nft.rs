@@ -201,14 +201,14 @@ pub(super) fn is_whole(wire: &mut Wire, table: &str, family: Family) -> Result<b
 
 /// Turns the tables of this name on again, if somebody made them dormant.
 pub(super) fn activate(wire: &mut Wire, table: &str) -> Result<(), WireError> {
-    use NetfilterProtoFamily::{Bridge, IPv4, IPv6};
+    use NetfilterProtoFamily::{Bridge, IPv4, IPv6, Inet};
     let name = || TableAttribute::Name(table.to_owned());
     let is_dormant = |heard: Heard| {
         attributes(&heard).any(|one| {
             matches!(TableAttribute::parse(&one), Ok(TableAttribute::Flags(flags)) if flags.contains(TableFlags::Dormant))
         })
     };
-    for family in [IPv4, IPv6, Bridge] {
+    for family in [IPv4, IPv6, Bridge, Inet] {
         let ask = NfTablesMessage::GetTable(TableMessage { attributes: vec![name()] });
         if wire.get(message(family, ask)).is_ok_and(is_dormant) {
             let attributes = vec![name(), TableAttribute::Flags(TableFlags::empty())];
@@ -239,7 +239,18 @@ pub(super) fn rules(
 /// Removes the tables of both kinds with all that is in them; fine if there are none.
 pub(super) fn remove_table(wire: &mut Wire, table: &str) -> Result<(), WireError> {
     remove_table_of(wire, table, NetfilterProtoFamily::Bridge)?;
+    remove_inet_table(wire, table)?;
     Family::ALL.into_iter().try_for_each(|family| remove_table_of(wire, table, family))
+}
+
+/// Looks first, because the table rarely exists and a batch that fails is slow.
+pub(super) fn remove_inet_table(wire: &mut Wire, table: &str) -> Result<(), WireError> {
+    let attributes = vec![TableAttribute::Name(table.to_owned())];
+    let family = NetfilterProtoFamily::Inet;
+    match wire.get(message(family, NfTablesMessage::GetTable(TableMessage { attributes }))) {
+        Err(error) if error.is(&[libc::ENOENT]) => Ok(()),
+        _ => remove_table_of(wire, table, family),
+    }
 }
 
 /// Removes the table of one IP version, if it exists.

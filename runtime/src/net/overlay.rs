@@ -14,8 +14,10 @@
 //! Invariant: the overlay has no state on disk. A new daemon needs only the agent's plan, and the
 //! agent then reconnects the running containers.
 
+mod api_relay;
 mod daemon;
 mod dns;
+pub(super) mod filter;
 mod floating;
 mod host_ports;
 mod host_routes;
@@ -25,6 +27,7 @@ mod mtu;
 mod names;
 mod plan;
 mod pools;
+mod quota;
 mod router;
 mod rules;
 mod session;
@@ -34,6 +37,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 pub use self::daemon::daemon_main;
+pub use self::filter::{AllowList, Filter, Grant, PortRange};
 pub use self::floating::{AddressProbe, probe_address};
 pub use self::host_routes::site_networks;
 pub use self::ingress::check_certificate;
@@ -41,7 +45,7 @@ pub use self::links::{Probe, parse_probe};
 pub use self::names::{Names as Resolver, Reply as DnsReply};
 pub use self::plan::{
     Config, FixedRange, Floating, FloatingStatus, HttpRoute, Ingress, Link, Peer, Plan, Readiness,
-    Replica, Selection, Service, Status,
+    Replica, Selection, Service, ServicePort, Status,
 };
 pub(crate) use self::session::{Session, UPLINK_TASK};
 pub use self::tunnel::public_key;

@@ -156,12 +156,14 @@ impl Ruleset {
             batch.push((0, table.rules_of(name, None)));
             batch.extend(chain.rules.iter().map(|rule| table.rule(name, rule.clone(), None)));
         }
-        for name in before.chains.keys().filter(|name| !self.chains.contains_key(*name)) {
+        let removed = || before.chains.keys().filter(|name| !self.chains.contains_key(*name));
+        // A chain cannot be deleted while a rule jumps to it.
+        batch.extend(removed().map(|name| (0, table.rules_of(name, None))));
+        for name in removed() {
             let attributes = vec![
                 ChainAttribute::Table(table.name.to_owned()),
                 ChainAttribute::Name(name.clone()),
             ];
-            batch.push((0, table.rules_of(name, None)));
             batch.push((0, message(NfTablesMessage::DeleteChain(ChainMessage { attributes }))));
         }
         for name in before.sets.keys().filter(|name| !self.sets.contains_key(*name)) {

@@ -295,7 +295,7 @@ impl Outside<'_> {
         if tree.options.is_staged {
             let (base, (uid, gid)) = (self.order.launch.id_base().unwrap_or(0), tree.options.owner);
             let (uid, gid) = (Uid::from_raw(base + uid), Gid::from_raw(base + gid));
-            rustix::fs::chownat(&source, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
+            crate::volume::ownership::give(&source, uid, gid)?;
             // The flag is locked where the agent itself runs in a user namespace.
             let _ = change_attributes(
                 clone.as_fd(),

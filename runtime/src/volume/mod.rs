@@ -7,6 +7,7 @@
 mod archive;
 mod chunks;
 mod frames;
+pub mod ownership;
 mod receive;
 mod send;
 mod snapshot;

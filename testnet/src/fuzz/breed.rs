@@ -75,13 +75,22 @@ pub(super) fn records() -> Vec<Record> {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),
         gpus: vec!["one".to_owned()],
     };
     let end = TaskEnd::Lost { reason: "it is gone".to_owned() };
-    let outcome = Outcome { slot, generation, epoch, end, at: WallTime(2), restarts: 1 };
+    let outcome = Outcome {
+        containers: Vec::new(),
+        slot,
+        generation,
+        epoch,
+        end,
+        at: WallTime(2),
+        restarts: 1,
+    };
     let run = Program::process(vec!["true".to_owned()], None);
     let spec = JobSpec::of_task("web".to_owned(), JobKind::Service, 2, TaskSpec::of(run));
     let card = NodeCard::of("h1".to_owned(), chain);

@@ -30,6 +30,8 @@ pub struct Policy {
     pub registries: Option<BTreeSet<String>>,
     /// Its quota then counts a task's memory limit, if that is above its reservation.
     pub require_memory_limit: bool,
+    /// Whether other namespaces may reach its default network, subject to NetworkPolicies.
+    pub open: bool,
 }
 
 /// Whose tasks a [confined](crate::spec::JobSpec::confined) job may preempt.
@@ -50,6 +52,7 @@ pub(crate) static DEFAULT: Policy = Policy {
     process_users: BTreeSet::new(),
     registries: None,
     require_memory_limit: false,
+    open: false,
 };
 
 impl Default for Policy {
@@ -70,6 +73,7 @@ impl Policy {
             process_users: BTreeSet::new(),
             registries: Some(["docker.io/library", "localhost"].map(str::to_owned).into()),
             require_memory_limit: true,
+            open: false,
         }
     }
 

@@ -32,6 +32,7 @@ impl Restart {
         let failed = match end {
             TaskEnd::Exited { code } => *code != 0,
             TaskEnd::Signalled { .. } | TaskEnd::OutOfMemory | TaskEnd::TimedOut => true,
+            _ if end.failed_init_container().is_some() => true,
             // What could not begin, cannot the next time; the others are no end of its own.
             TaskEnd::NotStarted { .. }
             | TaskEnd::Expired

@@ -44,7 +44,7 @@ pub use update::UpdateSpec;
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = SHARE_VERSION;
+pub const SPEC_VERSION: u32 = POD_VERSION;
 
 /// The first version, which every node reads.
 const FIRST_VERSION: u32 = 1;
@@ -120,6 +120,9 @@ const MANY_PORTS_VERSION: u32 = 22;
 
 /// The version that added NFS and SMB shares.
 const SHARE_VERSION: u32 = 23;
+
+/// The version that added the containers of Kubernetes pods.
+const POD_VERSION: u32 = 24;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";

@@ -213,6 +213,9 @@ pub struct Claim {
     /// Why its task was last restarted. Released agents do not state it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_restart: Option<Box<LastRestart>>,
+    /// Of a pod with a sandbox: its tasks, in the order of the spec.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<crate::pod::ContainerState>,
 }
 
 /// How far a claimed slot is.
@@ -248,6 +251,9 @@ pub struct Outcome {
     /// How often the task was started again before.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restarts: u32,
+    /// Of a pod with a sandbox: all its tasks, in the order of the spec.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<crate::pod::ContainerState>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {

@@ -61,7 +61,15 @@ mod tests {
             SlotId { job: JobId::new([1; 16]), group: "main".parse().expect("ok"), index: 1 };
         let generation = Generation { counter: 1, spec: ContentHash::of(b"spec") };
         let epoch = Epoch { counter, tender: 1 };
-        let outcome = Outcome { slot, generation, epoch, end, at: WallTime(counter), restarts: 0 };
+        let outcome = Outcome {
+            containers: Vec::new(),
+            slot,
+            generation,
+            epoch,
+            end,
+            at: WallTime(counter),
+            restarts: 0,
+        };
         (outcome.rank(NodeId::new([1; 32])), outcome)
     }
 

@@ -118,6 +118,7 @@ fn claim(index: u32) -> Claim {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),

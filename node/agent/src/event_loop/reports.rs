@@ -79,7 +79,15 @@ mod tests {
     fn ends(index: u32) -> Vec<Entry> {
         let Some(Entry::Fact(Record::Claim(claim))) = runs(index).pop() else { panic!("a claim") };
         let Claim { slot, generation, epoch, since: at, restarts, .. } = claim;
-        let outcome = Outcome { slot, generation, epoch, end: TaskEnd::Stopped, at, restarts };
+        let outcome = Outcome {
+            containers: Vec::new(),
+            slot,
+            generation,
+            epoch,
+            end: TaskEnd::Stopped,
+            at,
+            restarts,
+        };
         vec![Entry::Fact(Record::Outcome(outcome))]
     }
 

@@ -8,6 +8,7 @@
 mod appends;
 mod checks;
 mod hearing;
+mod probes;
 mod shutdown;
 mod sidecars;
 mod tasks;
@@ -126,6 +127,7 @@ pub(crate) struct Running {
     launching: BTreeMap<AllocationId, UnderWay>,
     sidecars: sidecars::Sidecars,
     checks: checks::Checks,
+    probers: probes::Probers,
     ended: Remains,
     spare: Spare,
     /// Of how many the output is being removed.
@@ -221,6 +223,7 @@ impl Running {
             launching: BTreeMap::new(),
             sidecars: sidecars::Sidecars::new(),
             checks: checks::Checks::default(),
+            probers: probes::Probers::default(),
             ended: Remains::default(),
             spare: Spare::default(),
             removals: 0,
@@ -232,12 +235,13 @@ impl Running {
         for (id, (start, _)) in parts.found {
             running.name_task(&id, start);
             running.begin_checks(&id);
+            running.begin_probes((id, None));
         }
         running.adopt_sidecars(parts.sidecars);
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
             tracing::warn!(task = %orphan, "stopping an unclaimed task");
-            running.tell_to_stop(Some(orphan), Duration::from_secs(10), None);
+            running.tell_to_stop(Some(orphan), Duration::from_secs(10), None, None);
         }
         (frontend.start)(&service, socket, operators);
         (tcp.start)(&service);
@@ -329,11 +333,12 @@ impl Running {
         let mut removed = BTreeSet::new();
         let slept = self.asleep.since().map(Input::Slept);
         for input in slept.into_iter().chain(inputs) {
+            started.extend(self.probers.note(&input));
             match &input {
                 Input::Updates(updates) => {
                     removed.extend(updates.iter().flat_map(tasks::removed_jobs))
                 }
-                Input::Started(id) => started.push(id.clone()),
+
                 Input::Ended { id, .. } | Input::NotHere { id, .. } => self.forget_checks(id),
                 _ => {}
             }
@@ -341,7 +346,12 @@ impl Running {
             self.core.handle(now, &mut Thrown, input, &mut effects);
             self.publisher.publish(&self.core);
         }
-        started.iter().for_each(|id| self.begin_checks(id));
+        for container in started {
+            if container.1.is_none() {
+                self.begin_checks(&container.0);
+            }
+            self.begin_probes(container);
+        }
         // Deadlines that fall due are handled whatever woke the loop.
         let now = self.now();
         if self.core.deadline(now.moment) <= now.moment {
@@ -492,6 +502,7 @@ impl Running {
             }
             Question::Framework(input) => vec![Input::Framework(input)],
             Question::Overlay(report) => vec![Input::Overlay(report)],
+            Question::Report(input) => vec![*input],
             Question::Held(task, paused) => {
                 let id = self.tasks.get(&task).cloned();
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()

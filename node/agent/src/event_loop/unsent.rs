@@ -87,6 +87,7 @@ pub(crate) mod tests {
             on_trial: false,
             ailing: None,
             last_restart: None,
+            containers: Vec::new(),
             address: None,
             readiness: None,
             items: Default::default(),

@@ -39,7 +39,7 @@ pub(super) fn build(
     let launcher = Launcher::new(&agent, &images, &volumes, &network, opened);
     let jobs = JobManager::new(&agent, &images, &network);
     let containers = Containers::new(&agent, &images, &jobs);
-    let kubernetes = Kubernetes::new(&agent, &jobs, &volumes, &network);
+    let kubernetes = Kubernetes::new(&agent, &images, &jobs, &volumes, &network);
     let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);
     let backups = Backups::new(&agent, &images, &volumes);
     let projects = Projects::new(
@@ -103,6 +103,13 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
             .clone()
             .run_until_cancelled_owned(crate::projects::duplicates::run(parts.agent.clone())),
     );
+    tracker.spawn(
+        parts
+            .agent
+            .stop
+            .clone()
+            .run_until_cancelled_owned(tasks::pod::refresh(parts.launcher.clone())),
+    );
     kubernetes::start(&parts.kubernetes);
     tracker.spawn(
         parts
@@ -119,6 +126,7 @@ pub(super) async fn serve(service: Service, frontend: Frontend, mut listeners: L
     {
         match listener {
             Listener::Docker(socket, caller) => (frontend.serve_docker)(&service, socket, caller),
+            Listener::Pods(socket, pem) => (frontend.serve_pods)(&service, socket, &pem),
             Listener::Executors(socket) => (frontend.serve_executors)(&service, socket),
         }
     }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use starling_api::frameworks::definitions;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document, Name};
+use starling_api::frameworks::kubernetes::notes::Notes;
 use starling_api::frameworks::kubernetes::{Resource, applied};
 use starling_core::effect::JobEdit;
 
@@ -57,6 +58,9 @@ pub(super) async fn follow(
     } else {
         applied::set_waiting(&mut object, false);
     }
+    let mut notes = Notes::of(&object);
+    notes.record(&applied::shown(&owner.value, Some(old)), &object, crate::host::clock::wall_now());
+    notes.store(&mut object);
     let generation = object["metadata"]["generation"].as_u64().unwrap_or(0);
     object["metadata"]["generation"] =
         (generation + u64::from(object["spec"] != owner.value["spec"])).into();

@@ -106,7 +106,18 @@ async fn among(
         manager.agent.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
     let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.means(task));
     let tasks: Vec<_> = tasks.into_iter().filter(meant).collect();
-    let running: Vec<_> = tasks.iter().filter(|task| task.state.is_alive()).take(most).collect();
+    // The other containers of a pod run while its first one does not.
+    let is_sidecar = part.as_ref().is_some_and(|part| part.sidecar.is_some());
+    let running: Vec<_> = tasks
+        .iter()
+        .filter(|task| {
+            task.state.is_alive()
+                || (is_sidecar
+                    && task.node.is_some()
+                    && task.state != starling_core::view::TaskState::Lost)
+        })
+        .take(most)
+        .collect();
     match running.as_slice() {
         [task] => {
             let node = task.node.ok_or_else(|| not_running(text, "it is not placed yet"))?;
@@ -143,7 +154,10 @@ pub(crate) async fn restarts(manager: &JobManager, which: &Which) -> Result<Opti
         let mut held = core.allocations().values();
         let held = held.find(|it| it.id.epoch.tender == tender && it.id.slot.index == index)?;
         Some(match sidecar {
-            Some(name) => held.sidecars.get(&name).and_then(|it| it.start).unwrap_or(0),
+            Some(name) => held
+                .sidecar_starts()
+                .find(|(own, ..)| *own == name)
+                .map_or(0, |(_, start, _)| start),
             None => held.restarts,
         })
     };

@@ -16,6 +16,7 @@ use starling_api::query::SignalQuery;
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Processes, Usage};
 use starling_core::Core;
+use starling_core::effect::{Input, PodEvent};
 
 use super::JobManager;
 use super::spot::{self, Spot};
@@ -41,6 +42,33 @@ impl JobManager {
             .await
             .map_err(|error| failed(&error))?;
         decode_reply(status, &body)
+    }
+
+    /// Ends the allocation of a pod, whatever its state. Its slot is then placed again.
+    pub(crate) async fn evict(
+        &self,
+        principal: &Principal,
+        task: &starling_core::view::TaskView,
+    ) -> Result<(), ServiceError> {
+        super::find::job(self, (principal, Role::Deployer), &task.job.to_string()).await?;
+        let Some(node) = task.node else { return Ok(()) };
+        let ((which, label), node_name) = (spot::Which::of(task, None), task.node_name.clone());
+        self.agent.audit(principal, "evict_task", &label);
+        match node == self.agent.facts.node {
+            true => {
+                done(
+                    self,
+                    &spot::held(self, &which).await?,
+                    "evict",
+                    &SignalQuery { signal: None, main: true },
+                )
+                .await
+            }
+            false => {
+                far(self, &Spot { label, node, node_name, which }, Method::POST, "evict").await
+            }
+        }
+        .map(drop)
     }
 
     /// `GET /v1/tasks/{task}/stats` and `/processes`.
@@ -186,6 +214,23 @@ async fn done(
             let stopped =
                 manager.agent.runtime.stop(task, grace.ok_or_else(|| no_such(verb))?).await;
             stopped.map_err(|error| failed(&error))?;
+        }
+        "evict" => {
+            let name = naming::parse(task).map(|(tender, index, ..)| (tender, index));
+            let find = move |core: &Core, _| {
+                let id = core
+                    .allocations()
+                    .keys()
+                    .find(|id| Some((id.epoch.tender, id.slot.index)) == name)?;
+                core.state()
+                    .spec_of(&id.slot.job)?
+                    .1
+                    .labels
+                    .contains_key(gossip_core::spec::UID_LABEL)
+                    .then(|| id.clone())
+            };
+            let id = manager.agent.store.look(find).await?.ok_or_else(|| no_such(verb))?;
+            manager.agent.store.report(Input::Pod(id, PodEvent::Deleted)).await;
         }
         _ => return Err(no_such(verb)),
     }

@@ -15,12 +15,12 @@ use crate::store::admission::Need;
 const NODE_PORT_TRIES: usize = 32;
 const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
-/// Also moves the node ports that `sent` left open to free ones.
+/// Also moves the node ports that neither the request nor the old object has to free ones.
 pub(super) async fn check_service(
     kubernetes: &Kubernetes,
     principal: &Principal,
     object: &mut Value,
-    sent: &Value,
+    given: [Option<&Value>; 2],
 ) -> Result<(), ServiceError> {
     let namespace = meta(object, "namespace").to_owned();
     let policy =
@@ -31,7 +31,13 @@ pub(super) async fn check_service(
     for at in 0..services::Endpoint::of(object).ports(None).len() {
         let chosen: Vec<_> =
             items(&object["spec"]["ports"]).map(|port| port["nodePort"].as_u64()).collect();
-        let first = chosen[at].filter(|_| sent["spec"]["ports"][at]["nodePort"].is_null());
+        let first = chosen[at].filter(|number| {
+            given
+                .iter()
+                .flatten()
+                .flat_map(|service| items(&service["spec"]["ports"]))
+                .all(|port| port["nodePort"] != *number)
+        });
         let others = allowed
             .iter()
             .cycle()
@@ -94,10 +100,10 @@ pub(super) async fn check_ingress(
 ) -> Result<(), ServiceError> {
     let own = old.and_then(|it| services::routes(it).ok()).unwrap_or_default();
     for rule in services::routes(object)? {
-        if !own
-            .iter()
-            .any(|it| (&it.route.host, &it.route.path) == (&rule.route.host, &rule.route.path))
-        {
+        if !own.iter().any(|it| {
+            (&it.route.host, &it.route.path, it.route.is_exact)
+                == (&rule.route.host, &rule.route.path, rule.route.is_exact)
+        }) {
             admit(kubernetes, principal, object, vec![Need::route(&rule.route)]).await?;
             let wanted = Networking { routes: vec![rule.route], ..Networking::default() };
             check_entrances(

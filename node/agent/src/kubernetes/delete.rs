@@ -6,26 +6,38 @@ use std::time::Duration;
 
 use gossip_core::id::JobId;
 use gossip_core::object::ObjectName;
-use serde_json::Value;
+use gossip_core::pod::budget::Budget;
+use gossip_core::spec::JobKind;
+use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::frameworks::document::Document;
+use starling_api::frameworks::json::Bad;
+use starling_api::frameworks::kubernetes::admission::CLAIM_FINALIZER;
+use starling_api::frameworks::kubernetes::notes::Notes;
+use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{
-    Resource, TASK_ANNOTATION, items, meta, uid_of, values_of,
+    Resource, TASK_ANNOTATION, budgets, is_terminating, items, labels, meta, status, uid_of,
+    values_of,
 };
 use starling_api::query::SignalQuery;
+use starling_api::times::timestamp;
 use starling_api::types::Complaint;
 use starling_api::volumes::RemoveVolumeQuery;
 
 use super::read::{self, Scope};
-use super::values::bundle_of;
 use super::{Kubernetes, Target};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::owners;
+use crate::objects::keyed::bundle_of;
 use crate::store::{Commit, Reader};
+use crate::usage::{Ignoring, Item, Usage};
 
 /// How long the deletion of a workload's pod waits for its replacement.
 const REPLACED_WITHIN: Duration = Duration::from_secs(120);
+
+/// How long an eviction waits until its pod is known not to be ready.
+const EVICTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Kubernetes refuses to delete these namespaces.
 const PERMANENT: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -49,12 +61,25 @@ impl Deletion {
         let (mut commit, mut values) = (Commit::default(), BTreeSet::new());
         let mut jobs = Vec::from_iter(run.and_then(|run| reader.get(&run)));
         for document in &documents {
-            commit.replace(document, None)?;
-            let bundle = bundle_of(&document.value);
-            if document.resource() == Some(Resource::Secret)
-                && let Some(version) = state.version_of(&bundle)
+            // A claim stays until its volume is gone, so that a new one never has the old data.
+            let marked = (document.resource() == Some(Resource::Claim)).then(|| {
+                let mut claim = document.value.clone();
+                claim["metadata"]["deletionTimestamp"] = timestamp(reader.now.wall).into();
+                claim["metadata"]["finalizers"] = json!([CLAIM_FINALIZER]);
+                claim
+            });
+            commit.replace(document, marked.as_ref())?;
+            let companion = match document.resource() {
+                Some(Resource::Secret) => Some(bundle_of(&document.value)),
+                Some(Resource::DisruptionBudget) => {
+                    Some(Budget::object(&document.namespace, &document.name))
+                }
+                _ => None,
+            };
+            if let Some(name) = companion
+                && let Some(version) = state.version_of(&name)
             {
-                commit.put(bundle, Some(version), None::<()>)?;
+                commit.put(name, Some(version), None::<()>)?;
             }
             // The rival of a pod is another pod, which stays.
             let rivals =
@@ -82,8 +107,10 @@ fn with_dependents(reader: Reader<'_>, mut all: Vec<Arc<Document>>) -> Vec<Arc<D
         let gone: BTreeSet<_> = all.iter().map(|document| document.id()).collect();
         others.retain(|other| !gone.contains(other.id()));
         let is_owned = |other: &&Arc<Document>| {
-            items(&other.value["metadata"]["ownerReferences"])
-                .any(|owner| owner["uid"].as_str().is_some_and(|uid| gone.contains(uid)))
+            let mut owners = items(&other.value["metadata"]["ownerReferences"])
+                .filter_map(|owner| owner["uid"].as_str());
+            owners.clone().any(|uid| gone.contains(uid))
+                && owners.all(|uid| gone.contains(uid) || reader.documents.get(uid).is_none())
         };
         let owned: Vec<_> = others.iter().filter(is_owned).cloned().collect();
         if owned.is_empty() {
@@ -94,8 +121,58 @@ fn with_dependents(reader: Reader<'_>, mut all: Vec<Arc<Document>>) -> Vec<Arc<D
 }
 
 impl Kubernetes {
-    /// Returns the object as it was, and warnings. The pod of a workload is restarted instead.
+    /// Returns the object as it was, and warnings. The pod of a workload is replaced.
     pub(crate) async fn delete_kubernetes(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+        dry_run: bool,
+    ) -> Result<(Value, Vec<String>), ServiceError> {
+        let alone = self.manifests.lock().await;
+        let deleted = self.delete_object(principal, target, dry_run).await?;
+        drop(alone);
+        if target.resource == Resource::Pod && !dry_run && !deleted.0["spec"]["nodeName"].is_null()
+        {
+            // Its replacement has the same name, and kubectl would wait forever if that appeared
+            // between two of its requests.
+            self.await_pod(principal, (target, &deleted.0), REPLACED_WITHIN, |_| false).await?;
+        }
+        Ok(deleted)
+    }
+
+    /// Deletes a pod if its disruption budgets allow that.
+    pub(crate) async fn evict_pod(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+        dry_run: bool,
+    ) -> Result<(), ServiceError> {
+        let _alone = self.manifests.lock().await;
+        let pod = self.get_kubernetes(principal, target).await?;
+        let all = self
+            .list_kubernetes(principal, Resource::DisruptionBudget, Some(target.namespace))
+            .await?;
+        let is_spent = |object: &&Value| {
+            object["status"]["disruptionsAllowed"] == 0
+                && budgets::of(object).is_some_and(|budget| budget.selector.matches(&labels(&pod)))
+        };
+        if let Some(spent) = all.iter().find(is_spent).filter(|_| status::is_ready(&pod)) {
+            let why = format!(
+                "the disruption budget {} allows no eviction; try again later",
+                meta(spent, "name")
+            );
+            return Err(ServiceError::conflict(Complaint::new("disruption_budget", why)));
+        }
+        self.delete_object(principal, target, dry_run).await?;
+        // The next eviction must see this one.
+        self.await_pod(principal, (target, &pod), EVICTED_WITHIN, |pod| {
+            dry_run || !status::is_ready(pod)
+        })
+        .await
+    }
+
+    /// The caller holds [`Self::manifests`].
+    pub(super) async fn delete_object(
         &self,
         principal: &Principal,
         target: Target<'_>,
@@ -107,7 +184,6 @@ impl Kubernetes {
             let why = format!("namespaces {:?} is forbidden: it cannot be deleted", target.name);
             return Err(ServiceError::new(ErrorKind::Forbidden, Complaint::new("forbidden", why)));
         }
-        let alone = self.manifests.lock().await;
         let snapshot = self.snapshot(principal, resource, Scope::of(target)).await?;
         let object = snapshot
             .list(resource)
@@ -122,13 +198,11 @@ impl Kubernetes {
         if dry_run {
             return Ok((object, Vec::new()));
         }
-        if let Some(task) = object["metadata"]["annotations"][TASK_ANNOTATION]
-            .as_str()
-            .filter(|_| doomed.is_empty())
-        {
-            drop(alone);
-            self.replace_pod(principal, target, task, &object).await?;
-            return Ok((object, Vec::new()));
+        if resource == Resource::Pod && doomed.is_empty() {
+            return self
+                .replace_pod(principal, &snapshot, &object)
+                .await
+                .map(|()| (object, Vec::new()));
         }
         // A Job that a CronJob started has no document.
         let run = snapshot
@@ -138,6 +212,23 @@ impl Kubernetes {
             .map(|job| job.view.id)
             .find(|job| doomed.is_empty() && uid_of(&job.to_string()) == meta(&object, "uid"));
 
+        if doomed.is_empty() && run.is_none() {
+            return Err(Bad::Invalid(format!(
+                "{} is built in or derived, and cannot be deleted",
+                target.name
+            ))
+            .into());
+        }
+        Ok((object, self.delete_documents(principal, (doomed, run), target.path()).await?))
+    }
+
+    /// Returns warnings. The caller holds [`Self::manifests`].
+    pub(super) async fn delete_documents(
+        &self,
+        principal: &Principal,
+        (doomed, run): (Vec<Arc<Document>>, Option<JobId>),
+        path: String,
+    ) -> Result<Vec<String>, ServiceError> {
         let Deletion { mut commit, documents, values } =
             self.agent.store.read(move |reader| Deletion::of(reader, doomed, run)).await??;
         self.stage_unused(
@@ -146,50 +237,103 @@ impl Kubernetes {
             &mut commit,
         )
         .await?;
-        commit.operations.push((
-            "delete_kubernetes",
-            format!("{namespace}/{}/{}", resource.names().plural, target.name),
-        ));
+        commit.operations.push(("delete_kubernetes", path));
         if !commit.is_empty() {
             self.agent.commit(principal, commit, Ack::default()).await?;
         }
-        // Only its node can delete a volume. A crash before that keeps the data.
         let mut warnings = Vec::new();
         for claim in &documents {
-            if claim.resource() != Some(Resource::Claim) {
-                continue;
-            }
-            let name = format!("{namespace}/{}", claim.name);
-            match self.volumes.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
-                Err(error) if error.kind() != ErrorKind::NotFound => warnings.push(format!(
-                    "the volume {name} is kept ({}); `starling volume rm` deletes it",
+            if claim.resource() == Some(Resource::Claim)
+                && let Err(error) = self.free_claim(principal, claim.id()).await
+            {
+                warnings.push(format!(
+                    "the claim {} stays until its volume can be deleted: {}",
+                    claim.name,
                     error.one_line()
-                )),
-                _ => {}
+                ));
             }
         }
-        Ok((object, warnings))
+        Ok(warnings)
     }
 
-    /// Restarts the task of a pod. Its replacement has the same name, so this returns only when that
-    /// exists: kubectl would wait forever if it appeared between two of its requests.
+    /// Deletes the volume that a terminating claim created, and then the claim.
+    pub(super) async fn free_claim(
+        &self,
+        principal: &Principal,
+        uid: &str,
+    ) -> Result<(), ServiceError> {
+        let uid = uid.to_owned();
+        let find = move |reader: Reader<'_>| {
+            // A concurrent edit keeps the data until the claim is deleted again.
+            let claim = reader.documents.get(&uid).filter(|claim| {
+                claim.rivals.iter().chain([&***claim]).all(|version| is_terminating(&version.value))
+            })?;
+            let unused = Usage::of(reader).check_removal(
+                &Item::volume(&claim.namespace, &claim.name),
+                "it",
+                Ignoring::Nothing,
+            );
+            Some(unused.map(|()| claim.clone()))
+        };
+        let Some(claim) = self.agent.store.read(find).await?.transpose()? else { return Ok(()) };
+        let (name, mut commit) = (format!("{}/{}", claim.namespace, claim.name), Commit::default());
+        if !Notes::of(&claim.value).keeps_volume
+            && let Err(error) =
+                self.volumes.remove_volume(principal, &name, RemoveVolumeQuery::default()).await
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(error);
+        }
+        commit.replace(&claim, None)?;
+        self.agent.commit(principal, commit, Ack::default()).await.map(drop)
+    }
+
+    /// Ends the pod of a workload, which then places a new one.
     async fn replace_pod(
         &self,
         principal: &Principal,
-        target: Target<'_>,
-        task: &str,
+        snapshot: &Snapshot,
         pod: &Value,
     ) -> Result<(), ServiceError> {
-        if let Some(job) = items(&pod["metadata"]["ownerReferences"]).find(|it| it["kind"] == "Job")
-        {
-            let name = job["name"].as_str().unwrap_or_default();
-            let why = format!("a pod of a Job cannot be deleted alone; delete the Job {name}");
-            return Err(ServiceError::invalid(Complaint::new("unsupported", why)));
+        let found = snapshot
+            .workloads
+            .values()
+            .flatten()
+            .flat_map(|job| job.tasks.iter().map(move |task| (job, task)))
+            .find(|(_, task)| {
+                pod["metadata"]["annotations"][TASK_ANNOTATION] == status::placement(task)
+            });
+        match found {
+            Some((job, task))
+                if !task.view.ended
+                    && task.older.as_deref().unwrap_or(&job.spec).pod().is_some() =>
+            {
+                self.jobs.evict(principal, &task.view).await
+            }
+            // Its node may be a released agent, which can only restart it.
+            Some((job, task)) if job.spec.kind == JobKind::Service => {
+                let what = (status::placement(task), "terminate".to_owned());
+                self.jobs
+                    .control_task(principal, what, SignalQuery { signal: None, main: true })
+                    .await
+                    .map(drop)
+            }
+            _ => Err(ServiceError::invalid(Complaint::new(
+                "unsupported",
+                "this pod of a Job cannot be deleted alone; delete the Job",
+            ))),
         }
-        let (what, signal) =
-            ((task.to_owned(), "terminate".to_owned()), SignalQuery { signal: None, main: true });
-        self.jobs.control_task(principal, what, signal).await?;
-        let replaced = async {
+    }
+
+    /// Waits until a pod is gone or meets a condition, but no longer than `limit`.
+    async fn await_pod(
+        &self,
+        principal: &Principal,
+        (target, pod): (Target<'_>, &Value),
+        limit: Duration,
+        is_done: impl Fn(&Value) -> bool,
+    ) -> Result<(), ServiceError> {
+        let changed = async {
             let (mut pods, mut watch) = self
                 .watch_kubernetes(
                     principal,
@@ -198,11 +342,12 @@ impl Kubernetes {
                     Some(target.name),
                 )
                 .await?;
-            while pods.iter().any(|other| meta(other, "uid") == meta(pod, "uid")) {
+            while pods.iter().any(|other| meta(other, "uid") == meta(pod, "uid") && !is_done(other))
+            {
                 pods = watch.next().await?.objects;
             }
             Ok(())
         };
-        tokio::time::timeout(REPLACED_WITHIN, replaced).await.unwrap_or(Ok(()))
+        tokio::time::timeout(limit, changed).await.unwrap_or(Ok(()))
     }
 }

@@ -3,7 +3,8 @@
 use serde_json::Value;
 use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::frameworks::json::Bad;
-use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_api::frameworks::kubernetes::machinery::managed::Manager;
+use starling_api::frameworks::kubernetes::{Resource, admission, meta};
 
 use super::{Kubernetes, Target, WriteMode};
 use crate::access::Principal;
@@ -17,7 +18,8 @@ impl Kubernetes {
         objects: Vec<Value>,
         dry_run: bool,
     ) -> Result<ApplyReport, ServiceError> {
-        let mut all = Vec::new();
+        let (mut all, manager) =
+            (Vec::new(), Manager { name: "starling".to_owned(), subresource: None });
         for object in &objects {
             let unknown = || {
                 Bad::Invalid(format!(
@@ -27,15 +29,11 @@ impl Kubernetes {
             };
             let (resource, name) =
                 (Resource::of_object(object).ok_or_else(unknown)?, meta(object, "name"));
-            let namespace = if resource == Resource::Namespace {
-                name
-            } else {
-                Some(meta(object, "namespace"))
-                    .filter(|it| !it.is_empty())
-                    .unwrap_or(principal.default_namespace())
-            };
+            let namespace = Some(meta(object, "namespace"))
+                .filter(|given| !given.is_empty())
+                .unwrap_or(principal.default_namespace());
             all.push((
-                Target { resource, namespace, name },
+                Target::new(resource, namespace, name),
                 object,
                 format!("{}/{name}", resource.names().kind.to_lowercase()),
             ));
@@ -51,7 +49,8 @@ impl Kubernetes {
                         principal,
                         *target,
                         if is_trial { WriteMode::DryRun } else { WriteMode::Deploy },
-                        |_| Ok((*object).clone()),
+                        Some(&manager),
+                        Box::new(|old| Ok(admission::with_required(target.resource, object, old))),
                     )
                     .await
                 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::kubernetes::status::Snapshot;
-use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_api::frameworks::kubernetes::{Resource, applied, meta};
 use starling_api::volumes::VolumesQuery;
 
 use super::{Kubernetes, Target};
@@ -14,8 +14,8 @@ use crate::error::ServiceError;
 use crate::store::Reader;
 
 /// What pods refer to.
-pub(super) const DEPENDENCIES: [Resource; 3] =
-    [Resource::ConfigMap, Resource::Secret, Resource::Claim];
+pub(super) const DEPENDENCIES: [Resource; 4] =
+    [Resource::ServiceAccount, Resource::ConfigMap, Resource::Secret, Resource::Claim];
 
 /// The documents to read.
 #[derive(Clone, Debug)]
@@ -29,28 +29,55 @@ impl Scope {
     /// The caller's own namespace stands in for all.
     pub(super) fn list(
         principal: &Principal,
+        resource: Resource,
         namespace: Option<&str>,
     ) -> Result<Self, ServiceError> {
+        if !resource.is_namespaced() && resource != Resource::Namespace {
+            return Ok(Self::List(None));
+        }
         namespace.map_or(Ok(()), |namespace| principal.check_namespace(namespace))?;
         Ok(Self::List(namespace.map(str::to_owned).or_else(|| principal.namespace.clone())))
     }
 
-    /// An object, and those that it may derive from. A child is named `PARENT-NUMBER`.
+    /// An object, and those that it may derive from. A child is named `PARENT[-KIND]-SUFFIX`.
     pub(super) fn of(target: Target<'_>) -> Self {
-        if matches!(target.resource, Resource::Namespace | Resource::EndpointSlice) {
+        if !is_by_document(target.resource) {
             return Self::List(Some(target.namespace.to_owned()));
         }
-        let name = |source: Resource| {
-            let suffixes = match (target.resource, source) {
-                (own, source) if own == source => 0,
-                (Resource::Pod, Resource::CronJob) => 2,
-                _ => 1,
+        let name =
+            |source: Resource| {
+                let suffixes = match (target.resource, source) {
+                    (own, source) if own == source => 0,
+                    (Resource::Pod, Resource::CronJob) => 2,
+                    _ => 1,
+                };
+                let name = target.name.rsplitn(suffixes + 1, '-').nth(suffixes)?;
+                let bare = name
+                    .strip_suffix(&format!("-{}", source.names().kind.to_lowercase()))
+                    .filter(|_| suffixes > 0);
+                Some([name].into_iter().chain(bare).map(move |name| {
+                    Name::new(Collection::Kubernetes(source), target.namespace, name)
+                }))
             };
-            let name = target.name.rsplitn(suffixes + 1, '-').nth(suffixes)?;
-            Some(Name::new(Collection::Kubernetes(source), target.namespace, name))
-        };
-        Self::Named(sources(target.resource).filter_map(name).collect())
+        Self::Named(sources(target.resource).filter_map(name).flatten().collect())
     }
+}
+
+/// Whether each object derives from exactly one document.
+pub(super) fn is_by_document(resource: Resource) -> bool {
+    !matches!(
+        resource,
+        Resource::Node
+            | Resource::Namespace
+            | Resource::ServiceAccount
+            | Resource::ClusterRole
+            | Resource::StorageClass
+            | Resource::StatefulSet
+            | Resource::DisruptionBudget
+            | Resource::Endpoints
+            | Resource::EndpointSlice
+            | Resource::Event
+    )
 }
 
 /// The resources whose documents give objects of this one.
@@ -58,7 +85,18 @@ pub(super) fn sources(resource: Resource) -> impl Iterator<Item = Resource> {
     Resource::ALL.into_iter().filter(move |source| match resource {
         Resource::Namespace => true,
         Resource::Pod => source.is_workload(),
-        Resource::EndpointSlice => source.is_workload() || *source == Resource::Service,
+        Resource::Event => source.is_workload() || *source == resource,
+        Resource::DisruptionBudget => {
+            source.is_workload() || [resource, Resource::StatefulSet].contains(source)
+        }
+        Resource::StatefulSet => [resource, Resource::Pod].contains(source),
+        Resource::ReplicaSet => *source == Resource::Deployment,
+        Resource::ControllerRevision => {
+            matches!(source, Resource::StatefulSet | Resource::DaemonSet)
+        }
+        Resource::Endpoints | Resource::EndpointSlice => {
+            source.is_workload() || *source == Resource::Service
+        }
         Resource::Job => matches!(source, Resource::Job | Resource::CronJob),
         _ => *source == resource,
     })
@@ -83,7 +121,10 @@ pub(super) fn snapshot_of(reader: Reader<'_>, all: Vec<Arc<Document>>) -> Snapsh
         all.iter().filter(|document| document.resource().is_some_and(Resource::is_workload))
     {
         let jobs = reader.owned_by(document);
-        waiting.extend(jobs.is_empty().then_some(document.namespace.as_str()));
+        waiting.extend(
+            (jobs.is_empty() || applied::is_waiting(&document.value))
+                .then_some(document.namespace.as_str()),
+        );
         snapshot.workloads.insert(document.id().to_owned(), jobs);
     }
     // The status of a workload without a job names what it lacks.
@@ -91,21 +132,24 @@ pub(super) fn snapshot_of(reader: Reader<'_>, all: Vec<Arc<Document>>) -> Snapsh
         .into_iter()
         .flat_map(|namespace| documents(reader, DEPENDENCIES, Some(namespace)))
         .collect();
-    Snapshot { documents: all, ..snapshot }
-}
-
-/// The objects that the caller may see.
-pub(super) fn visible(
-    principal: &Principal,
-    resource: Resource,
-    snapshot: &Snapshot,
-) -> Vec<Value> {
-    let mut all = snapshot.list(resource);
-    all.retain(|object| resource != Resource::Namespace || principal.sees(meta(object, "name")));
-    all
+    Snapshot { documents: all, now: reader.now.wall, ..snapshot }
 }
 
 impl Kubernetes {
+    /// The objects as the caller may see them.
+    pub(super) async fn visible(
+        &self,
+        principal: &Principal,
+        resource: Resource,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<Value>, ServiceError> {
+        let mut all = snapshot.list(resource);
+        all.retain(|object| {
+            resource != Resource::Namespace || principal.sees(meta(object, "name"))
+        });
+        self.reveal(principal, snapshot, &mut all).await.map(|()| all)
+    }
+
     pub(super) async fn dependencies(
         &self,
         namespace: &str,
@@ -134,14 +178,25 @@ impl Kubernetes {
                     documents(reader, sources(resource), namespace.as_deref())
                 }
             };
-            match resource {
-                Resource::Node => Snapshot {
-                    nodes: reader.core.node_views(reader.now.moment),
-                    ..Snapshot::default()
-                },
+            let mut snapshot = match resource {
                 Resource::Namespace => Snapshot { documents, ..Snapshot::default() },
                 _ => snapshot_of(reader, documents),
+            };
+            if matches!(
+                resource,
+                Resource::Node
+                    | Resource::Pod
+                    | Resource::Service
+                    | Resource::Ingress
+                    | Resource::Endpoints
+                    | Resource::EndpointSlice
+            ) {
+                snapshot.nodes = reader.core.node_views(reader.now.moment);
             }
+            if let Scope::List(namespace) = scope {
+                snapshot.namespace = namespace;
+            }
+            snapshot
         };
         let mut snapshot = self.agent.store.read(read).await?;
         match resource {
@@ -169,9 +224,10 @@ impl Kubernetes {
         resource: Resource,
         namespace: Option<&str>,
     ) -> Result<Vec<Value>, ServiceError> {
-        let snapshot =
-            self.snapshot(principal, resource, Scope::list(principal, namespace)?).await?;
-        Ok(visible(principal, resource, &snapshot))
+        let snapshot = self
+            .snapshot(principal, resource, Scope::list(principal, resource, namespace)?)
+            .await?;
+        self.visible(principal, resource, &snapshot).await
     }
 
     pub(crate) async fn get_kubernetes(
@@ -183,7 +239,7 @@ impl Kubernetes {
             principal.check_namespace(target.namespace)?;
         }
         let snapshot = self.snapshot(principal, target.resource, Scope::of(target)).await?;
-        let mut all = visible(principal, target.resource, &snapshot).into_iter();
+        let mut all = self.visible(principal, target.resource, &snapshot).await?.into_iter();
         all.find(|object| target.is(object)).ok_or_else(|| target.not_found())
     }
 }

@@ -30,14 +30,7 @@ use crate::store::{Commit, Interest, Reader};
 const DELAY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-pub(crate) fn start(kubernetes: &Kubernetes) {
-    kubernetes
-        .agent
-        .tasks
-        .spawn(kubernetes.agent.stop.clone().run_until_cancelled_owned(run(kubernetes.clone())));
-}
-
-async fn run(kubernetes: Kubernetes) -> Result<(), Gone> {
+pub(super) async fn run(kubernetes: Kubernetes) -> Result<(), Gone> {
     let mut watch = kubernetes.agent.store.watch(Interest::Everything);
     let (mut candidates, mut is_complete, mut settled) = (BTreeSet::new(), false, Settled::new());
     loop {
@@ -226,6 +219,8 @@ impl Kubernetes {
         self.commit_repair(winner, stops).await?;
         if resource.is_workload() {
             self.stage_repair(resource, &situation, &mut commit).await?;
+        } else if resource == Resource::DisruptionBudget {
+            super::write::stage_budget(self, &winner.value, &mut commit).await?;
         } else if let Some(kind) = value_kind(resource)
             && winner.has_conflict
             && settled.get(name) != Some(&versions)
@@ -271,7 +266,8 @@ impl Kubernetes {
             dependencies: &dependencies,
         };
         let has_values = all.iter().any(|other| {
-            other.resource() != Some(Resource::Claim) && mentions(&object["spec"], &other.name)
+            other.resource().and_then(value_kind).is_some()
+                && mentions(&object["spec"], &other.name)
         });
         let is_stopped = job.as_ref().is_some_and(|job| job.view.state == JobState::Stopped);
         match removed {

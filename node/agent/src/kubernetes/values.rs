@@ -4,36 +4,30 @@
 //! document of a Secret has no values. Each of its versions therefore comes with an encrypted bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use gossip_core::codec;
 use gossip_core::object::{Blob, Kind, ObjectName};
 use serde_json::Value;
+use starling_api::access::Role;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::json::Bad;
-use starling_api::frameworks::kubernetes::{admission, is_value_name, meta, value_name, values_of};
-use starling_core::Core;
+use starling_api::frameworks::kubernetes::status::Snapshot;
+use starling_api::frameworks::kubernetes::{
+    Resource, is_value_name, meta, secrets, value_name, values_of,
+};
 
 use super::Kubernetes;
+use crate::access::Principal;
 use crate::error::ServiceError;
+use crate::objects::keyed::{Bundle, KeyedValues, bundle_of};
+use crate::objects::retention;
 use crate::objects::write::Write;
-use crate::objects::{StoredValue, retention};
 use crate::store::Commit;
 use crate::usage::{Item, Usage};
 
 /// A bundle must fit into one journal record. Kubernetes limits a Secret to 1 MiB.
 const BUNDLE_BYTES_MAX: usize = 1000 * 1024;
-
-/// The values that a client sent, by key. `None` keeps the stored one.
-type Sent = Vec<(String, Option<Vec<u8>>)>;
-type Bundle = BTreeMap<String, Blob>;
-
-pub(super) fn bundle_of(secret: &Value) -> ObjectName {
-    ObjectName::new(
-        Kind::Retained,
-        meta(secret, "namespace"),
-        &format!("kubernetes/secrets/{}", meta(secret, "name")),
-    )
-}
 
 fn value_of(object: &Value, kind: Kind, key: &str) -> ObjectName {
     ObjectName::new(kind, meta(object, "namespace"), &value_name(meta(object, "name"), key))
@@ -44,12 +38,13 @@ impl Kubernetes {
     pub(super) async fn stage_values(
         &self,
         (object, stored): (&Value, Option<&Document>),
-        (kind, values): (Kind, Sent),
+        kind: Kind,
         is_changed: bool,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
+        let values = secrets::contents(object);
         let mut bundle = match stored.filter(|stored| stored.has_conflict) {
-            Some(stored) => self.contents(stored, kind).await?,
+            Some(stored) => self.contents(stored).await?,
             None => Bundle::new(),
         };
         bundle.retain(|key, _| values.iter().any(|(kept, _)| kept == key));
@@ -66,8 +61,16 @@ impl Kubernetes {
             bundle.insert(key, Blob(value));
         }
         if kind == Kind::Secret && (is_changed || !commit.is_empty()) {
-            let bytes =
-                codec::to_cbor(&bundle).ok().filter(|bytes| bytes.len() <= BUNDLE_BYTES_MAX);
+            let encode = |bundle: &Bundle| {
+                codec::to_cbor(bundle).ok().filter(|bytes| bytes.len() <= BUNDLE_BYTES_MAX)
+            };
+            // If kubectl's copy does not fit, a read builds it from the values.
+            let (bare, copy) = (
+                encode(&bundle),
+                object["metadata"]["annotations"][secrets::LAST_APPLIED].as_str(),
+            );
+            bundle.extend(copy.map(|text| (secrets::LAST_APPLIED.to_owned(), Blob(text.into()))));
+            let bytes = encode(&bundle).or(bare);
             let bytes = bytes.ok_or_else(|| {
                 Bad::Invalid(
                     "data: the values are larger than 1000 KiB; split the Secret".to_owned(),
@@ -121,7 +124,9 @@ impl Kubernetes {
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
         let newest = winner.rivals.iter().map(|rival| rival.updated).fold(winner.updated, Ord::max);
-        for (key, Blob(value)) in self.contents(winner, kind).await? {
+        let mut values = self.contents(winner).await?;
+        values.remove(secrets::LAST_APPLIED);
+        for (key, Blob(value)) in values {
             let write = Write::of(&self.agent, kind, value_of(&winner.value, kind, &key)).await?;
             if !write.has(&self.agent, &value) && !write.is_settled_after(newest) {
                 write.stage_update(&self.agent, value, commit).await?;
@@ -130,28 +135,28 @@ impl Kubernetes {
         Ok(())
     }
 
-    /// The values of one version. Empty for a Secret that a released agent wrote.
-    async fn contents(&self, document: &Document, kind: Kind) -> Result<Bundle, ServiceError> {
-        if kind != Kind::Secret {
-            return Ok(admission::contents(&document.value)
-                .into_iter()
-                .filter_map(|(key, value)| Some((key, Blob(value?))))
-                .collect());
+    /// The values of one version. Empty if this node cannot read them.
+    async fn contents(&self, document: &Document) -> Result<Bundle, ServiceError> {
+        let document = Arc::new(document.clone());
+        let values = self.agent.store.look(move |core, _| KeyedValues::of(core, document)).await?;
+        Ok(values.open(&self.agent.facts.key).unwrap_or_default())
+    }
+
+    /// Gives the Secrets among these objects their values, unless the caller is a viewer.
+    pub(super) async fn reveal(
+        &self,
+        principal: &Principal,
+        snapshot: &Snapshot,
+        objects: &mut [Value],
+    ) -> Result<(), ServiceError> {
+        let secrets =
+            snapshot.stored(Resource::Secret).filter(|_| principal.role >= Role::Deployer);
+        let documents: BTreeMap<_, _> = secrets.map(|document| (document.id(), document)).collect();
+        for object in objects {
+            if let Some(document) = documents.get(meta(object, "uid")) {
+                secrets::reveal(object, &self.contents(document).await?);
+            }
         }
-        let (id, commit) = (bundle_of(&document.value).id(), (document.updated, document.author));
-        let find = move |core: &Core, _| {
-            let bundle = core.state().object(&id)?;
-            let head = bundle
-                .heads()
-                .find(|(version, body)| (body.at, bundle.author(version).copied()) == commit)?;
-            Some(StoredValue::of_head(core, bundle, head))
-        };
-        let bytes = self
-            .agent
-            .store
-            .look(find)
-            .await?
-            .and_then(|stored| stored.plaintext(Kind::Retained, &self.agent.facts.key));
-        Ok(bytes.and_then(|bytes| codec::from_cbor(&bytes).ok()).unwrap_or_default())
+        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use starling_core::view::JobState;
 use tokio::time::{Instant, timeout_at};
 
 use super::Kubernetes;
-use super::read::{Scope, sources, visible};
+use super::read::{Scope, is_by_document, sources};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::store::pulse::Pace;
@@ -53,7 +53,7 @@ impl Kubernetes {
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> Result<(Vec<Value>, ObjectWatch), ServiceError> {
-        let list = Scope::list(principal, namespace)?;
+        let list = Scope::list(principal, resource, namespace)?;
         let whole = namespace.zip(name).map_or(list, |(namespace, name)| {
             Scope::of(super::Target { resource, namespace, name })
         });
@@ -98,7 +98,7 @@ impl ObjectWatch {
                 return self.read(None).await;
             }
             if !names.is_empty() {
-                return self.read(self.is_by_document().then_some(names)).await;
+                return self.read(is_by_document(self.resource).then_some(names)).await;
             }
         }
     }
@@ -112,11 +112,6 @@ impl ObjectWatch {
                         .any(|source| name.collection == Collection::Kubernetes(source))
             }
         }
-    }
-
-    /// Whether each object derives from one document.
-    fn is_by_document(&self) -> bool {
-        !matches!(self.resource, Resource::Node | Resource::Namespace | Resource::EndpointSlice)
     }
 
     /// Reads these documents, or all.
@@ -136,8 +131,13 @@ impl ObjectWatch {
             }
         };
         let mut snapshot = self.kubernetes.snapshot(&self.principal, self.resource, scope).await?;
-        if !self.is_by_document() {
-            return Ok(Delta { replaced, objects: self.list(None, &snapshot) });
+        if !is_by_document(self.resource) {
+            // Pods become available with time.
+            let maturing = snapshot
+                .stored(Resource::StatefulSet)
+                .filter(|set| !set.value["spec"]["minReadySeconds"].is_null());
+            self.pending = maturing.map(|set| set.full_name()).collect();
+            return Ok(Delta { replaced, objects: self.list(None, &snapshot).await? });
         }
         let (documents, mut objects) = (std::mem::take(&mut snapshot.documents), Vec::new());
         for same in documents.chunk_by(|a, b| a.full_name() == b.full_name()) {
@@ -154,15 +154,19 @@ impl ObjectWatch {
                 self.pending.remove(&name);
             }
             snapshot.documents = same.to_vec();
-            objects.extend(self.list(Some(name), &snapshot));
+            objects.extend(self.list(Some(name), &snapshot).await?);
         }
         Ok(Delta { replaced, objects })
     }
 
-    fn list(&mut self, source: Option<Name>, snapshot: &Snapshot) -> Vec<Value> {
-        let objects = visible(&self.principal, self.resource, snapshot);
+    async fn list(
+        &mut self,
+        source: Option<Name>,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<Value>, ServiceError> {
+        let objects = self.kubernetes.visible(&self.principal, self.resource, snapshot).await?;
         self.uids
             .insert(source, objects.iter().map(|object| meta(object, "uid").to_owned()).collect());
-        objects
+        Ok(objects)
     }
 }

@@ -1,13 +1,17 @@
 //! Adds to a commit what makes the job of a workload match its object.
 
+use gossip_core::fact::RETENTION;
 use gossip_core::id::JobId;
 use gossip_core::spec::{JobKind, JobSpec, Program};
 use serde_json::Value;
 use starling_api::access::Role;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory;
-use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, translate};
-use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta};
+use starling_api::frameworks::json::Bad;
+use starling_api::frameworks::kubernetes::admission::with_defaults;
+use starling_api::frameworks::kubernetes::pod::released;
+use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, Translated, translate};
+use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta, stateful};
 use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
 use starling_api::types::Change;
 use starling_core::view::JobState;
@@ -19,6 +23,14 @@ use crate::error::ServiceError;
 use crate::jobs::find;
 use crate::jobs::stage::Author;
 use crate::store::{Commit, Reader};
+
+const MIXED_VERSIONS: &str = "some nodes run version 0.1.0, so pods run as under that version";
+
+/// A released agent cannot see a job in the new form, and would start a second one on its claims.
+pub(super) fn needs_upgrade() -> ServiceError {
+    let why = "some nodes run version 0.1.0, which lacks what this needs; upgrade all nodes first";
+    Bad::Invalid(why.to_owned()).into()
+}
 
 /// What a job gets from its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +64,12 @@ pub(super) fn is_final(resource: Resource) -> bool {
 fn next_spec(
     workload: Workload<'_>,
     current: &JobSpec,
-    refresh: Refresh,
+    (refresh, is_upgraded): (Refresh, bool),
 ) -> Result<(JobSpec, bool), ServiceError> {
     let Workload { resource, object, stored, dependencies, .. } = workload;
-    let new = translate(resource, object, dependencies)?;
+    let mut new = translate(resource, &with_defaults(resource, object), dependencies)?;
     let before = applied::of(stored.map_or(object, |stored| &stored.value), current);
-    let old = translate(resource, &before, dependencies).ok();
+    let mut old = translate(resource, &with_defaults(resource, &before), dependencies).ok();
     // `kubectl rollout restart` changes only an annotation of the template.
     let is_restart = old.as_ref().map_or(current, |old| &old.spec).labels.get(TEMPLATE_LABEL)
         != new.spec.labels.get(TEMPLATE_LABEL);
@@ -65,6 +77,11 @@ fn next_spec(
         || old
             .as_ref()
             .is_none_or(|old| !old.spec.runs_like(&new.spec) || old.missing != new.missing);
+    // A replica would create the volume of a deleted claim again.
+    let is_idle = current.groups.iter().all(|group| group.count == 0);
+    if is_idle && new.missing.is_some() && new.spec.groups.iter().any(|group| group.count > 0) {
+        return Ok((current.as_asked(), true));
+    }
     if new.missing.is_some() && replaces {
         let mut spec = JobSpec { schedule: new.spec.schedule, ..current.as_asked() };
         spec.groups
@@ -72,6 +89,17 @@ fn next_spec(
             .zip(&new.spec.groups)
             .for_each(|(group, new)| group.count = new.count);
         return Ok((spec, true));
+    }
+    if current.pod().is_none() {
+        // Without a base in the job's own form, the new translation replaces it whole.
+        old = old.and_then(|old| {
+            Some(Translated { spec: released::convert(&old.spec, dependencies)?, ..old })
+        });
+        match released::convert(&new.spec, dependencies) {
+            kept if !is_upgraded => new.spec = kept.ok_or_else(needs_upgrade)?,
+            Some(kept) if !replaces => new.spec = kept,
+            _ => {}
+        }
     }
     let mut spec =
         old.map_or_else(|| new.spec.clone(), |old| rebase(&old.spec, &new.spec, current));
@@ -94,6 +122,9 @@ fn next_spec(
             task.object_refs.retain(|reference| !is_value_name(&reference.source));
             task.object_refs.splice(..0, new.object_refs);
             task.env = new.env;
+            if replaces {
+                task.pod = new.pod;
+            }
             if let (Program::Container(own), Program::Container(new)) = (&mut task.run, new.run) {
                 (own.entrypoint, own.argv) = (new.entrypoint, new.argv);
             }
@@ -104,6 +135,11 @@ fn next_spec(
 }
 
 impl Kubernetes {
+    /// Whether no member is a released agent.
+    pub(super) async fn is_upgraded(&self) -> Result<bool, ServiceError> {
+        Ok(self.agent.store.look(|core, _| core.state().level() >= RETENTION).await?)
+    }
+
     /// Submits, starts or updates the job. Returns whether it must wait for a dependency instead.
     pub(super) async fn stage_workload(
         &self,
@@ -114,12 +150,18 @@ impl Kubernetes {
     ) -> Result<bool, ServiceError> {
         let Workload { resource, object, stored, job, dependencies } = workload;
         let was_waiting = stored.is_some_and(|stored| applied::is_waiting(&stored.value));
+        let is_upgraded = self.is_upgraded().await?;
+        commit.notices.extend((!is_upgraded).then(|| MIXED_VERSIONS.to_owned()));
         let Some(job) = job else {
             if refresh == Refresh::Metadata {
                 return Ok(was_waiting);
             }
-            let new = translate(resource, object, dependencies)?;
+            let mut new = translate(resource, object, dependencies)?;
             if new.missing.is_none() {
+                if !is_upgraded && stateful::owner_of(object).is_none() {
+                    new.spec =
+                        released::convert(&new.spec, dependencies).ok_or_else(needs_upgrade)?;
+                }
                 // Nodes that start the same waiting object submit the same job.
                 let key = format!(
                     "{} {}",
@@ -143,7 +185,10 @@ impl Kubernetes {
         let (spec, waits) = next_spec(
             workload,
             &job.spec,
-            if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
+            (
+                if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
+                is_upgraded,
+            ),
         )?;
         if is_stopped && waits {
             return Ok(true);
@@ -216,6 +261,12 @@ impl Kubernetes {
         for resource in sources(Resource::Pod) {
             for stored in users.stored(resource).collect::<Vec<_>>() {
                 let job = users.job_of(&stored.value);
+                // Its node reads the new values.
+                if job.is_some_and(|job| job.spec.pod().is_some())
+                    && !applied::is_waiting(&stored.value)
+                {
+                    continue;
+                }
                 let object = &applied::shown(&stored.value, job.map(|job| &job.spec));
                 let workload = Workload {
                     resource,

@@ -9,8 +9,9 @@ use std::net::Ipv4Addr;
 use gossip_core::fact::Claim;
 use gossip_core::id::JobId;
 use gossip_core::object::ObjectId;
-use gossip_core::spec::{JobKind, UID_LABEL, reference};
-use starling_api::frameworks::document::{Collection, KINDS};
+use gossip_core::spec::{JobKind, reference};
+use runtime::net::overlay::{Filter, Service};
+use starling_api::frameworks::document::{Collection, KINDS, Name};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_core::Core;
 use starling_core::ledger::AllocationId;
@@ -18,13 +19,15 @@ use starling_core::ledger::AllocationId;
 use super::attachments::Attachments;
 use super::directory::{Directory, Entry, Replica, container, replicas};
 use super::plan::described;
+use super::pods::{are_selectable, has_any};
 use crate::store::{Addresses, Changes, Reader, Watch};
 
-/// The documents that the directory reads.
-const COLLECTIONS: [Collection; 3] = [
+/// The documents that the directory reads, apart from the labels of Pods and Namespaces.
+const COLLECTIONS: [Collection; 4] = [
     Collection::Attachments,
     Collection::Kubernetes(Resource::Service),
     Collection::Kubernetes(Resource::Ingress),
+    Collection::Kubernetes(Resource::NetworkPolicy),
 ];
 
 /// A debug build checks directories of up to this many entries.
@@ -89,8 +92,9 @@ impl Cache {
     }
 }
 
-fn summary(directory: &Directory) -> Vec<runtime::net::overlay::Service> {
-    directory.services.iter().map(|entry| described(entry, &BTreeSet::new())).collect()
+fn summary(directory: &Directory) -> (Vec<Service>, Filter) {
+    let services = directory.services.iter().map(|entry| described(entry, &BTreeSet::new()));
+    (services.collect(), directory.filter.clone())
 }
 
 /// Whether anything changed. `None` if the whole directory must be derived.
@@ -100,10 +104,15 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
         let head = core.state().object(id).and_then(|object| object.heads().next());
         head.is_some_and(|(_, body)| KINDS.iter().any(|kind| kind.as_str() == body.object.kind))
     };
+    let is_read = |(name, id): &(Name, String)| match name.collection {
+        Collection::Kubernetes(Resource::Pod) => directory.pod_labels.is_stale(reader, id),
+        Collection::Kubernetes(Resource::Namespace) => has_any(reader, Resource::NetworkPolicy),
+        other => COLLECTIONS.contains(&other),
+    };
     if changes.has_lagged
         || !changes.nodes.is_empty()
         || !changes.objects.iter().all(is_document)
-        || changes.documents.iter().any(|(name, _)| COLLECTIONS.contains(&name.collection))
+        || changes.documents.iter().any(is_read)
         || directory.services.is_empty()
         || !directory.excluded.is_empty()
     {
@@ -121,7 +130,7 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
     for job in &changes.jobs {
         is_changed |= update_job(
             directory,
-            core,
+            reader,
             (*job, replicas.remove(job).unwrap_or_default()),
             &attachments,
         )?;
@@ -134,11 +143,11 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
 
 fn update_job(
     directory: &mut Directory,
-    core: &Core,
+    reader: Reader<'_>,
     (job, replicas): (JobId, Vec<Replica>),
     attachments: &Attachments,
 ) -> Option<bool> {
-    let all = &mut directory.services;
+    let (core, all) = (reader.core, &mut directory.services);
     let (intent, (_, spec)) = core.state().job(&job).zip(core.state().spec_of(&job))?;
     let old = all
         .iter()
@@ -151,6 +160,11 @@ fn update_job(
     if old.is_none() && !is_listed && networking.is_none_or(|wanted| wanted.routes.is_empty()) {
         return Some(false);
     }
+    let has_pods = (old.iter().flat_map(|old| &old.replicas).chain(&replicas))
+        .any(|replica| replica.pod_version.is_some());
+    if has_pods && are_selectable(reader) {
+        return None;
+    }
     let address = directory.settings.subnet.service_address(
         &reference(&spec.namespace, &spec.name),
         &BTreeSet::new(),
@@ -159,9 +173,6 @@ fn update_job(
     let is_related = |other: &Entry| {
         (other.name == spec.name && other.namespace == spec.namespace)
             || are_close(other.address, address)
-            || (other.selection.is_some()
-                && (spec.labels.contains_key(UID_LABEL)
-                    || other.replicas.iter().any(|replica| replica.job == job)))
     };
     if old.as_ref().is_some_and(|old| {
         old.jobs.len() > 1

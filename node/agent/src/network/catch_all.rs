@@ -46,9 +46,9 @@ impl Exclusions {
         let original = routes.clone();
         for (host, path) in &self.0 {
             let is_served = |path: &str| {
-                original
-                    .iter()
-                    .any(|route| covers(&route.host, host) && is_under(path, &route.path))
+                original.iter().any(|route| {
+                    !route.is_exact && covers(&route.host, host) && is_under(path, &route.path)
+                })
             };
             if is_served(path) {
                 continue;
@@ -64,7 +64,9 @@ impl Exclusions {
                         other => {
                             covers(other, host)
                                 && !original.iter().any(|own| {
-                                    own.host == *host && is_under(&route.path, &own.path)
+                                    !own.is_exact
+                                        && own.host == *host
+                                        && is_under(&route.path, &own.path)
                                 })
                         }
                     }
@@ -77,6 +79,7 @@ impl Exclusions {
             routes.push(HttpRoute {
                 host: host.clone(),
                 path: path.clone(),
+                is_exact: false,
                 service: Ipv4Addr::UNSPECIFIED,
                 port: 0,
                 requires_tls: false,

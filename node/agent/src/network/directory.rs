@@ -10,18 +10,19 @@ use std::sync::{Arc, OnceLock};
 use gossip_core::container::{ContainerSpec, IngressPort, Networking, Route, Tls};
 use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
-use gossip_core::id::{JobId, NodeId};
+use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::object::ObjectName;
 use gossip_core::overlay::{BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings};
-use gossip_core::spec::{JobSpec, reference};
+use gossip_core::spec::{JobSpec, UID_LABEL, reference};
 use runtime::net::Subnet;
-use runtime::net::overlay::{FixedRange, Readiness};
+use runtime::net::overlay::{Filter, FixedRange, Readiness};
 use starling_core::Core;
 
 use super::attachments::Attachments;
 use super::catch_all::Exclusions;
-use super::{Leaving, acme, floating, ports};
+use super::pods::{self, StoredLabels};
+use super::{Leaving, acme, floating, policies, ports, selectors};
 use crate::objects::StoredValue;
 use crate::store::{Addresses, Reader};
 
@@ -42,6 +43,10 @@ pub(super) struct Directory {
     pub(super) peers: Vec<Member>,
     /// The oldest comes first.
     pub(super) services: Vec<Entry>,
+    /// There are no services, but this node has pods, which need the daemon for the API.
+    pub(super) has_only_host_pods: bool,
+    pub(super) filter: Filter,
+    pub(super) pod_labels: StoredLabels,
     pub(super) exclusions: Exclusions,
     pub(super) acme_account: Option<StoredValue>,
     /// See [`Attachments::outside_access`].
@@ -98,6 +103,11 @@ pub(super) struct Replica {
     pub(super) links: BTreeMap<String, String>,
     pub(super) fixed: Vec<FixedRange>,
     pub(super) is_direct: bool,
+    pub(super) is_local: bool,
+    /// The spec that it runs, if it is a Kubernetes pod.
+    pub(super) pod_version: Option<ContentHash>,
+    /// Whether it is a pod that is being stopped for good.
+    pub(super) is_terminating: bool,
 }
 
 /// The first container of the job that is in the overlay.
@@ -153,12 +163,24 @@ impl Directory {
         };
         let attachments = Attachments::of(reader);
         let excluded = state.excluded_networks(settings.subnet);
-        let services = services(reader, (&settings, &excluded), &blocks, &attachments);
+        let (range, mut taken) = ((&settings, &excluded[..]), Taken::default());
+        let mut services = job_entries(core, range, &blocks, &attachments, &mut taken);
+        let (pods, pod_labels) = pods::of(reader, &services);
+        let filter = policies::filter(reader, &pods);
+        let selectors = selectors::entries(reader, range, &pods, &mut taken);
+        drop(pods);
+        services.extend(selectors);
+        let has_only_host_pods = services.is_empty()
+            && (core.allocations().keys().filter_map(|id| state.spec_of(&id.slot.job)))
+                .any(|(_, spec)| spec.labels.contains_key(UID_LABEL));
         let own = state.node(&me).and_then(|card| card.overlay.as_deref());
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
         Self {
             exclusions: Exclusions::of(reader, &services),
+            has_only_host_pods,
+            filter,
+            pod_labels,
             own_block: blocks.get(&me).copied(),
             is_removed: state.is_out(&me),
             awaits_block: !blocks.contains_key(&me) && own.is_none_or(|card| card.block.is_some()),
@@ -210,7 +232,13 @@ pub(super) fn replicas(
             let is_remote = |it: &&IpAddr| !it.to_canonical().is_loopback() && !it.is_unspecified();
             let attached = attachments.apply(&claim.slot.job, &container.networking);
             let links = attached.iter().flat_map(|it| &it.links);
+            let is_pod = spec.labels.contains_key(UID_LABEL);
+            let is_live = || state.job(&claim.slot.job).is_some_and(|job| job.is_live());
+            let is_terminating = is_pod && (claim.state == ClaimState::Stopping || !is_live());
             Some(Replica {
+                is_local: *node == me,
+                pod_version: is_pod.then_some(claim.generation.spec),
+                is_terminating,
                 start: Leaving::of(claim),
                 fixed: attached
                     .filter(|_| *node == me)
@@ -226,7 +254,11 @@ pub(super) fn replicas(
                 address,
                 hostname: container.hostname.clone(),
                 networks: attached.map(|it| networks(it, &spec.namespace)).unwrap_or_default(),
-                readiness: readiness(claim, &container.networking),
+                readiness: if is_terminating || (is_pod && claim.ailing.is_some()) {
+                    Readiness::No
+                } else {
+                    readiness(claim, &container.networking)
+                },
                 resolvers: container.names.servers.iter().filter(is_remote).copied().collect(),
             })
         };
@@ -239,13 +271,13 @@ pub(super) fn replicas(
     all
 }
 
-fn services(
-    reader: Reader<'_>,
+fn job_entries(
+    core: &Core,
     (settings, excluded): (&OverlaySettings, &[Ipv4Net]),
     blocks: &BTreeMap<NodeId, u32>,
     attachments: &Attachments,
+    taken: &mut Taken,
 ) -> Vec<Entry> {
-    let core = reader.core;
     let (state, mut replicas) =
         (core.state(), replicas(core, |_| true, settings, blocks, attachments));
     let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
@@ -253,7 +285,7 @@ fn services(
         .chain(replicas.keys().copied())
         .filter_map(|job| Some((state.job(&job)?.submitted, job)))
         .collect();
-    let (mut all, mut places, mut taken) = (Vec::<Entry>::new(), BTreeMap::new(), Taken::default());
+    let (mut all, mut places) = (Vec::<Entry>::new(), BTreeMap::new());
     for (submitted, job) in jobs {
         let Some((_, spec)) = state.spec_of(&job) else { continue };
         let name = reference(&spec.namespace, &spec.name);
@@ -276,11 +308,9 @@ fn services(
         let Some(container) = container(spec) else { continue };
         // A job that is stopping gives up its ports and routes at once.
         if state.job(&job).is_some_and(|it| it.is_live()) {
-            entry.take_entrances(core, &container.networking, &mut taken);
+            entry.take_entrances(core, &container.networking, taken);
         }
     }
-    let selectors = super::selectors::entries(reader, (settings, excluded), &all, &mut taken);
-    all.extend(selectors);
     all
 }
 
@@ -289,8 +319,8 @@ fn services(
 pub(super) struct Taken {
     pub(super) addresses: BTreeSet<Ipv4Addr>,
     ports: BTreeSet<(u16, bool)>,
-    /// A host belongs to one namespace, and each of its paths to one job.
-    hosts: BTreeMap<String, (String, BTreeSet<String>)>,
+    /// A host belongs to one namespace, and each of its exact paths and prefixes to one job.
+    hosts: BTreeMap<String, (String, BTreeSet<(String, bool)>)>,
 }
 
 impl Entry {
@@ -352,7 +382,9 @@ impl Entry {
         for route in &networking.routes {
             let first = || (self.namespace.clone(), BTreeSet::new());
             let (owner, paths) = taken.hosts.entry(route.host.clone()).or_insert_with(first);
-            if (*owner == self.namespace || route.host == "*") && paths.insert(route.path.clone()) {
+            if (*owner == self.namespace || route.host == "*")
+                && paths.insert((route.path.clone(), route.is_exact))
+            {
                 let certificate = acme::certificate_of(route, &self.namespace);
                 self.routes.push((route.clone(), certificate.and_then(|it| stored(core, &it))));
             }

@@ -12,12 +12,11 @@ use gossip_core::id::JobId;
 use runtime::net::RESOLV_CONF;
 use runtime::net::overlay::{DOMAIN, resolv_conf};
 use runtime::{Network, OverlayPort, Place};
-use starling_core::Core;
 use starling_core::effect::Launch;
 
 use super::{NetworkManager, locked, update};
 use crate::error::Gone;
-use crate::store::Interest;
+use crate::store::{Interest, Reader};
 
 /// Below the data directory.
 const RESOLVER_FILES: &str = "run/resolv";
@@ -29,6 +28,9 @@ struct Facts {
     namespace: String,
     number: Option<u16>,
     is_internal: bool,
+    is_replicated: bool,
+    /// Whether a NetworkPolicy may apply. It must then not start with the bridge alone.
+    is_restricted: bool,
 }
 
 /// `Err` says why the task cannot run on this node.
@@ -50,19 +52,23 @@ pub(crate) async fn provide(
         return Ok(());
     }
     let (id, hash, asked) = (launch.id.clone(), launch.generation.spec, networking.clone());
-    let look = move |core: &Core, _| {
+    let is_pod = launch.task.pod.is_some();
+    let look = move |reader: Reader<'_>| {
+        let core = reader.core;
         let namespace = core.state().spec(&hash).map(|it| it.namespace.clone()).unwrap_or_default();
         let is_internal = super::attachments::is_internal(core, &asked, &namespace);
         Facts {
             namespace,
             number: core.allocations().get(&id).and_then(|it| it.claim.address),
             is_internal,
+            is_replicated: core.state().spec_of(&id.slot.job).is_some(),
+            is_restricted: is_pod && super::policies::may_select(reader, core.state().spec(&hash)),
         }
     };
-    if !networking.is_default() {
+    if is_pod || !networking.is_default() {
         wait_for_job(manager, launch.id.slot.job).await;
     }
-    let facts = manager.agent.store.look(look).await.map_err(|gone| gone.to_string())?;
+    let facts = manager.agent.store.read(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
         update(manager).await.map_err(|gone| gone.to_string())?;
     }
@@ -84,6 +90,11 @@ pub(crate) async fn provide(
                 }
             }
         }
+        Place::Container(_) if facts.is_restricted && !facts.is_replicated => {
+            return Err(
+                "its job has not reached this node, which needs it for NetworkPolicies".into()
+            );
+        }
         Place::Container(it) => match (seen.status, facts.number) {
             (Some(Ok(_)), Some(number)) => {
                 // As under Docker, `--dns` replaces the cluster's name server on the default network.
@@ -91,7 +102,7 @@ pub(crate) async fn provide(
                 it.overlay = Some(OverlayPort { number, resolves, is_internal: facts.is_internal });
             }
             // It has the bridge alone, as under earlier releases, and `status` has the reason.
-            _ if networking.is_default() => {}
+            _ if networking.is_default() && !facts.is_restricted => {}
             (Some(Err(why)), _) => {
                 return Err(format!("the cluster network is not available: {why}"));
             }

@@ -80,6 +80,8 @@ pub(super) fn of(
             .collect(),
         plain_ports: directory.plain_ports.clone(),
         floating: directory.floating.plan(),
+        filter: directory.filter.clone(),
+        api_port: *locked(&manager.hub.api_port),
     }
 }
 
@@ -136,6 +138,7 @@ fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) ->
             routes.push(HttpRoute {
                 host,
                 path,
+                is_exact: route.is_exact,
                 service: entry.address,
                 port: route.port,
                 requires_tls,

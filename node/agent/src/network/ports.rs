@@ -242,11 +242,10 @@ async fn check(
             let owner = Owner::of(other);
             for (old, _) in other.routes.iter().filter(|_| owner != me) {
                 let is_foreign = other.namespace != namespace && old.host != "*";
-                if wanted
-                    .routes
-                    .iter()
-                    .any(|new| new.host == old.host && (is_foreign || new.path == old.path))
-                {
+                if wanted.routes.iter().any(|new| {
+                    new.host == old.host
+                        && (is_foreign || (&new.path, new.is_exact) == (&old.path, old.is_exact))
+                }) {
                     let what = format!("the route {}{}", old.host, old.path);
                     return Err(taken(&what, &describe(owner, visible), LISTED));
                 }

@@ -2,19 +2,20 @@
 
 use gossip_core::container::{IngressPort, Networking, Route};
 use gossip_core::overlay::{Ipv4Net, OverlaySettings};
-use runtime::net::overlay::Selection;
-use runtime::{Protocol, Publish};
+use runtime::net::overlay::{Readiness, Selection, ServicePort};
 use starling_api::frameworks::document::{Collection, Content};
 use starling_api::frameworks::kubernetes::{Resource, services};
 
-use super::directory::{Entry, Taken, networks};
+use super::directory::{Entry, Replica, Taken, networks};
+use super::plan::protocol;
+use super::pods::Pod;
 use crate::store::Reader;
 
-/// `jobs` are the entries of the jobs, which have the first claim to ports and routes.
+/// `taken` holds the ports and routes of the jobs, which have the first claim to them.
 pub(super) fn entries(
     Reader { core, documents, .. }: Reader<'_>,
     (settings, excluded): (&OverlaySettings, &[Ipv4Net]),
-    jobs: &[Entry],
+    pods: &[Pod<'_>],
     taken: &mut Taken,
 ) -> Vec<Entry> {
     let (mut all, mut ingresses, mut found) = (Vec::new(), Vec::new(), Vec::new());
@@ -40,21 +41,14 @@ pub(super) fn entries(
         };
         taken.addresses.insert(address);
         let mut entry = Entry::new(namespace, name, address);
-        let spec_of =
-            |job| core.state().spec_of(job).map(|it| it.1).filter(|it| service.selects(it));
-        entry.replicas = jobs
+        let selected: Vec<_> = pods
             .iter()
-            .flat_map(|it| &it.replicas)
-            .filter(|it| spec_of(&it.job).is_some())
-            .cloned()
+            .filter(|pod| service.selects_pod(&pod.spec.namespace, &pod.labels))
             .collect();
+        entry.replicas = selected.iter().map(|pod| member(pod, name, service)).collect();
         entry.networks = networks(&Networking::default(), namespace);
-        let labels = entry
-            .replicas
-            .first()
-            .and_then(|it| core.state().spec_of(&it.job))
-            .map(|it| &it.1.labels);
-        let ports = service.ports(labels);
+        let first = selected.iter().min_by_key(|pod| pod.replica.readiness == Readiness::No);
+        let ports = service.ports(first.map(|pod| &pod.spec.labels));
         let rules = ingresses
             .iter()
             .filter(|(ingress, ..)| ingress.namespace == namespace)
@@ -85,15 +79,31 @@ pub(super) fn entries(
         };
         entry.take_entrances(core, &entrances, taken);
         entry.ports.extend(ports.iter().map(|it| (it.target, it.udp)));
-        let mapped = |it: &services::Port| Publish {
-            host_ip: None,
-            host_port: it.port,
-            port: it.target,
-            protocol: if it.udp { Protocol::Udp } else { Protocol::Tcp },
+        let planned = |port: &services::Port| ServicePort {
+            name: port.name.clone(),
+            protocol: protocol(port.udp),
+            port: port.port,
+            target: port.target,
         };
-        let ports = ports.iter().filter(|it| it.port != it.target).map(mapped).collect();
+        let ports = ports.iter().map(planned).collect();
         entry.selection = Some(Selection { is_headless: service.is_headless, ports });
         found.push(entry);
     }
     found
+}
+
+/// A pod as a replica of the Service `name`.
+fn member(pod: &Pod<'_>, name: &str, service: &services::Endpoint) -> Replica {
+    let mut replica = pod.replica.clone();
+    // Peers discover each other through a headless Service, so it prefers no ready pod to another.
+    if (service.publishes_not_ready && !replica.is_terminating)
+        || (service.is_headless && replica.readiness != Readiness::No)
+    {
+        replica.readiness = Readiness::Yes;
+    }
+    let subdomain = pod.spec.labels.get(services::SUBDOMAIN_LABEL);
+    if replica.hostname.is_none() || subdomain.is_none_or(|subdomain| subdomain != name) {
+        replica.hostname = Some(replica.address.to_string().replace('.', "-"));
+    }
+    replica
 }

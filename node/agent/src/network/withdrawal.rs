@@ -37,6 +37,11 @@ impl Leaving {
         Self { tender: claim.epoch.tender, index: claim.slot.index, restarts: claim.restarts }
     }
 
+    /// How the runtime's ids of all its tasks begin; see [`crate::host::launch::naming`].
+    pub(super) fn task_prefix(self) -> String {
+        format!("{:016x}-{}-", self.tender, self.index)
+    }
+
     /// `None` if waiting would help nobody: it gets no connections, or no other replica could.
     pub(crate) fn before_stop(core: &Core, id: &AllocationId) -> Option<Self> {
         let (state, claim) = (core.state(), &core.allocations().get(id)?.claim);
@@ -87,4 +92,19 @@ pub(super) async fn local(
     Json(replicas): Json<Vec<Leaving>>,
 ) -> Result<Json<()>, ServiceError> {
     remove(&manager, replicas).await.map(Json)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::launch::naming::task_name;
+
+    #[test]
+    fn the_task_prefix_matches_the_tasks_of_one_replica() {
+        let prefix = Leaving { tender: 7, index: 1, restarts: 0 }.task_prefix();
+        let matches = [(1, None), (1, Some("pod-sandbox")), (10, None)].map(|(index, part)| {
+            task_name((7, index), part, 3).expect("valid").as_str().starts_with(&prefix)
+        });
+        assert_eq!(matches, [true, true, false]);
+    }
 }

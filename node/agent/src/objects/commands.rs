@@ -8,6 +8,7 @@ use data_encoding::BASE64;
 use gossip_core::id::JobId;
 use gossip_core::object::{Kind, Object};
 use gossip_core::spec::JobSpec;
+use starling_api::frameworks::kubernetes::is_value_name;
 use starling_api::objects::{Base64, CreateObject, ObjectView, UpdateObject};
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
@@ -89,9 +90,13 @@ impl Objects {
         ack: Ack,
         request: UpdateObject,
     ) -> Result<Accepted, ServiceError> {
-        let write = Write::prepare(&self.agent, principal, kind, name).await?;
+        let mut write = Write::prepare(&self.agent, principal, kind, name).await?;
         if !write.exists() {
             return Err(not_found(&write.name));
+        }
+        if is_value_name(&write.name.name) {
+            let notice = "this changes no Kubernetes Secret or ConfigMap; use kubectl for that";
+            write.notices.push(notice.to_owned());
         }
         self.store_value(principal, write, (&request.data, Vec::new()), ack).await
     }

@@ -41,7 +41,7 @@ pub(crate) fn check_private(root: &Path) -> io::Result<()> {
 }
 
 /// Replaces the files of a task, and returns the path of each value.
-pub(super) fn write(root: &Path, task: &TaskId, values: &[Vec<u8>]) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn write(root: &Path, task: &TaskId, values: &[Vec<u8>]) -> io::Result<Vec<PathBuf>> {
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     check_private(root)?;
     remove(root, task)?;

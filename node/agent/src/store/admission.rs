@@ -27,6 +27,7 @@ use serde::de::value::{Error, StrDeserializer};
 use starling_api::access::Role;
 use starling_api::deploy::runs_alike;
 use starling_api::frameworks::document::Document;
+use starling_api::frameworks::kubernetes::{Resource, labels};
 use starling_api::text::few;
 use starling_core::effect::{JobEdit, ObjectWrite};
 
@@ -124,7 +125,10 @@ impl<'a> Admission<'a> {
         }
         spec.confined |= self.caller.namespace.is_some();
         self.caller.check_namespace(&spec.namespace)?;
-        let mut needs = users::services_of(self.reader, spec);
+        let accounts: Vec<_> = spec.accounts().map(|name| Need::Account(name.to_owned())).collect();
+        refuse(self.why_admin_only(&spec.namespace, false, &accounts))?;
+        let mut needs =
+            users::services_of(self.reader, &spec.namespace, |service| service.selects(spec));
         if !self.is_tolerated(spec)? {
             needs.extend(needs::of_job(spec));
         }
@@ -247,6 +251,7 @@ impl<'a> Admission<'a> {
                 Need::Object(_)
                 | Need::Image(_)
                 | Need::Admin(_)
+                | Need::Account(_)
                 | Need::DeployerSocket
                 | Need::Ingress(_)
                 | Need::OfferedPort(_)
@@ -377,6 +382,17 @@ impl<'a> Admission<'a> {
             self.change(Need::volume(&name.namespace, claim))?;
         }
         match data.as_ref().and_then(|data| Document::proposed(name, data)) {
+            // New labels may put it behind a Service.
+            Some(pod) if pod.resource() == Some(Resource::Pod) => {
+                let labels = labels(&pod.value);
+                self.needs(
+                    &pod.namespace,
+                    &pod.name,
+                    &users::services_of(self.reader, &pod.namespace, |service| {
+                        service.selects_pod(&pod.namespace, &labels)
+                    }),
+                )
+            }
             Some(document) => self.needs(
                 &document.namespace,
                 &document.name,
@@ -402,6 +418,9 @@ impl<'a> Admission<'a> {
                 Some("it joins a network of another namespace".to_owned())
             }
             _ if is_confined => None,
+            Need::Account(name) => (self.caller.namespace.is_some()
+                && super::roles::reaches_outside(self.reader.documents, namespace, name))
+            .then(|| "its service account has rights in other namespaces".to_owned()),
             need => Violation::of_isolation(self.state().policy(namespace), need)
                 .map(|violation| violation.why),
         })?;

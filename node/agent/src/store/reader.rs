@@ -167,7 +167,19 @@ fn instance(core: &Core, addresses: &Addresses, view: TaskView) -> Instance {
     let claim = claims
         .find(|(node, it)| Some(**node) == view.node && it.epoch.tender == view.tender)
         .filter(|_| !view.ended);
+    let ended = || {
+        core.state()
+            .outcomes(&slot)
+            .find(|(_, end)| end.epoch.tender == view.tender)
+            .map(|(_, end)| &end.containers)
+    };
     Instance {
+        readiness: claim.and_then(|(_, claim)| claim.readiness.clone()),
+        containers: claim
+            .map(|(_, claim)| &claim.containers)
+            .or_else(ended)
+            .cloned()
+            .unwrap_or_default(),
         address: claim.and_then(|(node, it)| addresses.of_task(node, it)),
         older: claim
             .filter(|_| view.older)

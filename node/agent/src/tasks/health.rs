@@ -165,7 +165,7 @@ impl Said {
 }
 
 /// One line that is fit for a record and for screens.
-fn shown(text: &str) -> String {
+pub(super) fn shown(text: &str) -> String {
     let mut line = String::new();
     for letter in text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }) {
         if line.len() + letter.len_utf8() > OUTPUT_BYTES_MAX {

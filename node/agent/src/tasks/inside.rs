@@ -18,7 +18,7 @@ use runtime::{
 };
 use starling_api::session::{Frame, Opening, Size, leave, receive, send};
 use starling_api::types::Complaint;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tracing::info;
 
 use crate::host::launch::words;
@@ -49,6 +49,7 @@ pub(crate) async fn serve(
         Opening::Attach { terminal, output } => {
             attach(runtime, task, terminal, output, &mut from, &mut to).await
         }
+        Opening::Connect { port } => forward(runtime, task, port, &mut from, &mut to).await,
         opening => match open(runtime, task, opening).await {
             Ok(session) => pass(session, &mut from, &mut to).await,
             Err(complaint) => Err(complaint),
@@ -66,6 +67,7 @@ fn what(opening: &Opening) -> String {
         Opening::Exec { argv, .. } => format!("exec {}", argv.first().map_or("", String::as_str)),
         Opening::Attach { .. } => "attach".to_owned(),
         Opening::Diff { .. } => "diff".to_owned(),
+        Opening::Connect { port } => format!("connect to port {port}"),
         Opening::CopyOut { path, .. } => format!("copy out {path}"),
         Opening::Look { path } => format!("look at {path}"),
         Opening::CopyIn { path } => format!("copy in {path}"),
@@ -88,7 +90,7 @@ async fn open(runtime: &Runtime, task: &TaskId, opening: Opening) -> Result<Sess
         Opening::Diff { layer: true } => runtime.diff(task, DiffFormat::Layer),
         Opening::Diff { layer: false } => runtime.diff(task, DiffFormat::List),
         Opening::CopyIn { path } => runtime.copy_in(task, Path::new(&path)).await,
-        Opening::Attach { .. } => {
+        Opening::Attach { .. } | Opening::Connect { .. } => {
             return Err(Complaint::new("internal", "not a session of its own"));
         }
     };
@@ -268,5 +270,42 @@ async fn type_in(
             // It has ended, which its log tells.
             return std::future::pending().await;
         }
+    }
+}
+
+/// Relays a TCP connection until the container closes it or the user leaves.
+async fn forward(
+    runtime: &Runtime,
+    task: &TaskId,
+    port: u16,
+    from: &mut (impl AsyncRead + Unpin + Send),
+    to: &mut (impl AsyncWrite + Unpin + Send),
+) -> Result<(), Complaint> {
+    let mut stream =
+        super::pod::connect(runtime, task, None, port).await.map_err(|error| failed(&error))?;
+    let (mut reader, mut writer) = stream.split();
+    let input = async {
+        while let Ok(Some(frame)) = receive(from).await {
+            // After a failed write, the rest of the output is still to be read.
+            let _closed = match frame {
+                Frame::Input(bytes) => writer.write_all(&bytes).await,
+                Frame::InputEnd => writer.shutdown().await,
+                _ => Ok(()),
+            };
+        }
+    };
+    let output = async {
+        let (mut buffer, mut frame) = (vec![0; 32 << 10], Frame::Opened);
+        while send(to, frame).await.is_ok() {
+            match reader.read(&mut buffer).await {
+                Ok(0) | Err(_) => break,
+                Ok(length) => frame = Frame::Stdout(buffer[..length].to_vec()),
+            }
+        }
+        let _left = send(to, Frame::Exit(0)).await;
+    };
+    tokio::select! {
+        () = input => Ok(()),
+        () = output => Ok(()),
     }
 }

@@ -132,6 +132,16 @@ pub(crate) async fn launch(
         return Fault::Machines(not_started(125, format!("cannot mount a tmpfs volume: {error}")))
             .input(id);
     }
+    // The network's plan must have the API's port before the pod starts.
+    if launch.task.pod.as_ref().is_some_and(|pod| pod.account.is_some())
+        && let Err(error) = super::pod::credentials::open_listener(&launcher).await
+    {
+        return Fault::Machines(not_started(
+            125,
+            format!("cannot serve the Kubernetes API: {error}"),
+        ))
+        .input(id);
+    }
     if let Err(reason) = crate::network::provide(&launcher.network, &launch, &mut request).await {
         return Fault::Machines(not_started(125, naming::short(&reason))).input(id);
     }
@@ -174,6 +184,15 @@ pub(crate) async fn launch(
             return Input::Ended { id, end: TaskEnd::Lost { reason } };
         }
     };
+    let mut sub_paths = super::pod::volumes::SubPaths::new();
+    if let Some(pod) = &launch.task.pod {
+        let provided =
+            Box::pin(super::pod::provide(&launcher, (&launch, pod), sidecar, &mut request));
+        match under_way.stop.run_until_cancelled(provided).await.unwrap_or(Err(TaskEnd::Stopped)) {
+            Ok(paths) => sub_paths = paths,
+            Err(end) => return Input::Ended { id, end },
+        }
+    }
     // Last, so that a task which fails earlier leaves no new volume on this node.
     if let Err(error) =
         crate::volumes::directories::provide(&launcher.volumes, &id, &mut request).await
@@ -181,6 +200,15 @@ pub(crate) async fn launch(
         let reason = naming::short(&error.one_line());
         // The core has already withdrawn a task whose volume is missing, and that task waits.
         return Fault::Machines(not_started(125, reason)).input(id);
+    }
+    if let Err(error) =
+        super::pod::volumes::provide(&launcher, &launch, sub_paths, &mut request).await
+    {
+        return Fault::Tasks(not_started(
+            125,
+            naming::short(&format!("cannot prepare its volumes: {error}")),
+        ))
+        .input(id);
     }
     // It may have been prolonged while its image came.
     request.deadline_boot_ns = under_way.ends();

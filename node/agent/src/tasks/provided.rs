@@ -118,11 +118,16 @@ pub(super) async fn provide(
             }
             Provided::Scratch(name) => {
                 let replica = naming::task_id(&launch.id, 0).ok_or("invalid task id")?;
-                let path = private(
-                    &launcher.agent.facts.data.join(SCRATCH).join(replica.as_str()).join(name),
-                )
-                .map_err(failed)?;
-                fs::set_permissions(&path, Permissions::from_mode(0o777)).map_err(failed)?;
+                let path = private(&launcher.agent.facts.data.join(SCRATCH).join(replica.as_str()))
+                    .map_err(failed)?
+                    .join(name);
+                // Another container may have changed the mode since.
+                match fs::create_dir(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                    created => created
+                        .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o777)))
+                        .map_err(failed)?,
+                }
                 (path, !mount.read_only)
             }
             Provided::DockerApi(access) => {
@@ -149,7 +154,7 @@ pub(super) async fn provide(
     Ok(held)
 }
 
-fn node_address(launcher: &Launcher) -> Option<String> {
+pub(super) fn node_address(launcher: &Launcher) -> Option<String> {
     let all = launcher.agent.facts.addresses.iter().filter_map(|it| crate::store::host(it));
     all.min_by_key(|it| (it.is_loopback(), it.is_ipv6())).map(|it| it.to_string())
 }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use starling_api::file::resources::ProfileNeeds;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
-use starling_api::frameworks::kubernetes::{Resource, items, values_of};
+use starling_api::frameworks::kubernetes::{Resource, is_terminating, items, values_of};
 
 use super::{Item, Usage, User, UserKind};
 use crate::store::{Documents, Reader};
@@ -62,7 +62,13 @@ pub(super) fn add_kubernetes(reader: Reader<'_>, deleted: &BTreeSet<String>, usa
         let Document { namespace, name, value: object, .. } = &**document;
         let shown = format!("{} {name}", resource.names().kind.to_lowercase());
         let user = user(shown, document);
-        usage.add(&user, (resource == Resource::Claim).then(|| Item::volume(namespace, name)));
+        if resource == Resource::Claim
+            && document.rivals.iter().chain([&**document]).all(|claim| is_terminating(&claim.value))
+        {
+            release_claim(reader, document, usage);
+        } else {
+            usage.add(&user, (resource == Resource::Claim).then(|| Item::volume(namespace, name)));
+        }
         usage.add(&user, values_of(namespace, object).map(Item::Object));
         // An edit wins over a concurrent deletion, and the job returns with its storage.
         let returning = document.has_conflict.then(|| reader.removed_job_of(document)).flatten();
@@ -96,5 +102,24 @@ pub(super) fn add_profiles(
             let objects = names.iter().map(|name| ObjectName::new(kind, namespace, name));
             usage.add(&user, objects.map(Item::Object));
         }
+    }
+}
+
+/// As in Kubernetes, a deleted claim does not wait for a workload without pods or for its history.
+fn release_claim(reader: Reader<'_>, claim: &Document, usage: &mut Usage) {
+    let Some(users) = usage.0.get_mut(&Item::volume(&claim.namespace, &claim.name)) else { return };
+    let state = reader.core.state();
+    let workloads = state.services().filter(|(_, spec)| {
+        spec.namespace == claim.namespace && spec.labels.contains_key(gossip_core::spec::UID_LABEL)
+    });
+    for (job, spec) in workloads {
+        let is_idle = spec.groups.iter().all(|group| group.count == 0)
+            && !state.is_disputed(job)
+            && state.all_claims().all(|(_, task)| task.slot.job != *job);
+        users.retain(|user| {
+            user.name != spec.reference()
+                || !(user.kind == UserKind::RollbackTarget
+                    || (is_idle && user.kind == UserKind::ActiveJob))
+        });
     }
 }

@@ -33,10 +33,10 @@ pub fn of_json(text: &[u8]) -> usize {
     count
 }
 
-/// Protobuf needs five bytes for an object. YAML patches are decoded one at a time, within limits.
+/// Protobuf needs two bytes for an object. YAML patches are decoded one at a time, within limits.
 pub fn of_kubernetes(body: &[u8]) -> usize {
-    if body.starts_with(crate::frameworks::kubernetes::protobuf::MAGIC) {
-        VALUES_MAX.min(2 * body.len())
+    if body.starts_with(crate::frameworks::kubernetes::machinery::protobuf::MAGIC) {
+        VALUES_MAX.min((1 + OBJECT_VALUES) * body.len() / 2)
     } else {
         of_json(body)
     }

@@ -9,6 +9,7 @@ use gossip_core::slot::Generation;
 use serde_json::Value;
 
 use super::docker::{Attachment, Record};
+use super::kubernetes::network_policy::Policy;
 use super::kubernetes::services::{self, Endpoint, Rule};
 use super::kubernetes::{Resource, meta};
 
@@ -79,6 +80,7 @@ pub enum Content {
     Attachment(Attachment),
     Endpoint(Endpoint),
     Routes { created: String, rules: Vec<Rule> },
+    Policy(Policy),
     Other,
 }
 
@@ -115,6 +117,9 @@ impl Document {
                         created: meta(&value, "creationTimestamp").to_owned(),
                         rules: services::routes(&value).unwrap_or_default(),
                     },
+                    Resource::NetworkPolicy => {
+                        Policy::of(&value).map_or(Content::Other, Content::Policy)
+                    }
                     _ => Content::Other,
                 };
                 (Collection::Kubernetes(resource), meta(&value, "name").to_owned(), content)

@@ -31,6 +31,10 @@ pub struct Instance {
     pub view: TaskView,
     pub address: Option<Ipv4Addr>,
     pub is_ready: bool,
+    /// The result of its first container's readiness check.
+    pub readiness: Option<Box<gossip_core::health::Health>>,
+    /// Those of a pod with a sandbox.
+    pub containers: Vec<gossip_core::pod::ContainerState>,
     /// The spec that it runs, if an update has not replaced it yet.
     pub older: Option<Box<JobSpec>>,
 }

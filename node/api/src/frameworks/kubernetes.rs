@@ -1,15 +1,21 @@
 //! The Kubernetes subset: its kinds, and how their objects become jobs and report status. Pure.
 //!
-//! Objects are stored as they were sent, without status. Status is always derived from the jobs.
+//! Objects are stored with their defaults and without status. Status is always derived from the jobs.
 
 pub mod admission;
 pub mod applied;
+pub mod budgets;
 mod container;
-pub mod patch;
+pub mod machinery;
+pub mod network_policy;
+pub mod notes;
 pub mod pod;
-pub mod protobuf;
+pub mod rbac;
+pub mod secrets;
 pub mod selector;
 pub mod services;
+pub mod spdy;
+pub mod stateful;
 pub mod status;
 pub mod workloads;
 
@@ -29,26 +35,37 @@ pub const TASK_ANNOTATION: &str = "starling/task";
 pub const COMPLETIONS_ANNOTATION: &str = "starling/restored-completions";
 const MANIFESTS_MAX: usize = 1000;
 
+const RBAC: &str = "rbac.authorization.k8s.io/v1";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
     Namespace,
+    StorageClass,
+    ServiceAccount,
+    ClusterRole,
+    ClusterRoleBinding,
+    Role,
+    RoleBinding,
     ConfigMap,
     Secret,
     Claim,
     Service,
     Ingress,
     NetworkPolicy,
+    DisruptionBudget,
+    /// Its pods are stored objects, each with a job.
+    StatefulSet,
     Pod,
     Deployment,
     DaemonSet,
     Job,
     CronJob,
+    // These are derived from the others.
     Node,
-    /// One for each Service.
+    Endpoints,
     EndpointSlice,
-    /// Always empty. `kubectl describe` lists it.
     ReplicaSet,
-    /// Always empty.
+    ControllerRevision,
     Event,
 }
 
@@ -62,28 +79,54 @@ pub struct Names {
 }
 
 impl Resource {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 26] = [
         Self::Namespace,
+        Self::StorageClass,
+        Self::ServiceAccount,
+        Self::ClusterRole,
+        Self::ClusterRoleBinding,
+        Self::Role,
+        Self::RoleBinding,
         Self::ConfigMap,
         Self::Secret,
         Self::Claim,
         Self::Service,
         Self::Ingress,
         Self::NetworkPolicy,
+        Self::DisruptionBudget,
+        Self::StatefulSet,
         Self::Pod,
         Self::Deployment,
         Self::DaemonSet,
         Self::Job,
         Self::CronJob,
         Self::Node,
+        Self::Endpoints,
         Self::EndpointSlice,
         Self::ReplicaSet,
+        Self::ControllerRevision,
         Self::Event,
     ];
 
     pub fn names(self) -> Names {
         let (api_version, kind, plural, short) = match self {
             Self::Namespace => ("v1", "Namespace", "namespaces", Some("ns")),
+            Self::StorageClass => {
+                ("storage.k8s.io/v1", "StorageClass", "storageclasses", Some("sc"))
+            }
+            Self::ServiceAccount => ("v1", "ServiceAccount", "serviceaccounts", Some("sa")),
+            Self::ClusterRole => (RBAC, "ClusterRole", "clusterroles", None),
+            Self::ClusterRoleBinding => (RBAC, "ClusterRoleBinding", "clusterrolebindings", None),
+            Self::Role => (RBAC, "Role", "roles", None),
+            Self::RoleBinding => (RBAC, "RoleBinding", "rolebindings", None),
+            Self::DisruptionBudget => {
+                ("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", Some("pdb"))
+            }
+            Self::StatefulSet => ("apps/v1", "StatefulSet", "statefulsets", Some("sts")),
+            Self::Endpoints => ("v1", "Endpoints", "endpoints", Some("ep")),
+            Self::ControllerRevision => {
+                ("apps/v1", "ControllerRevision", "controllerrevisions", None)
+            }
             Self::ConfigMap => ("v1", "ConfigMap", "configmaps", Some("cm")),
             Self::Secret => ("v1", "Secret", "secrets", None),
             Self::Claim => ("v1", "PersistentVolumeClaim", "persistentvolumeclaims", Some("pvc")),
@@ -116,7 +159,14 @@ impl Resource {
     }
 
     pub fn is_namespaced(self) -> bool {
-        !matches!(self, Self::Namespace | Self::Node)
+        !matches!(
+            self,
+            Self::Namespace
+                | Self::Node
+                | Self::StorageClass
+                | Self::ClusterRole
+                | Self::ClusterRoleBinding
+        )
     }
 
     pub fn is_writable(self) -> bool {
@@ -153,7 +203,7 @@ pub fn value_kind(resource: Resource) -> Option<Kind> {
 pub fn values_of(namespace: &str, object: &Value) -> impl Iterator<Item = ObjectName> {
     let kind = Resource::of_object(object).and_then(value_kind);
     kind.into_iter().flat_map(move |kind| {
-        admission::contents(object).into_iter().map(move |(key, _)| {
+        secrets::contents(object).into_iter().map(move |(key, _)| {
             ObjectName::new(kind, namespace, &value_name(meta(object, "name"), &key))
         })
     })
@@ -169,6 +219,29 @@ fn shortened(text: &str) -> String {
     let start: String =
         text.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).take(50).collect();
     format!("{start}-{}", &ContentHash::of(text.as_bytes()).to_string()[..12])
+}
+
+/// An object's labels.
+pub fn labels(object: &Value) -> gossip_core::labels::Labels {
+    entries(&object["metadata"]["labels"])
+        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .collect()
+}
+
+/// Whether it is a claim whose deletion waits.
+pub fn is_terminating(object: &Value) -> bool {
+    !meta(object, "deletionTimestamp").is_empty()
+}
+
+/// Sets or removes an annotation. Go's encoder leaves an empty map out.
+fn annotate(object: &mut Value, key: &str, value: Option<String>) {
+    json_patch::merge(
+        object,
+        &serde_json::json!({ "metadata": { "annotations": { key: value } } }),
+    );
+    if entries(&object["metadata"]["annotations"]).next().is_none() {
+        json_patch::merge(object, &serde_json::json!({ "metadata": { "annotations": null } }));
+    }
 }
 
 /// A UUID that is derived from a text.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::json::items;
 
 /// Fields that are replaced whole. A mix of two images or of two variants would mean nothing.
-const ATOMIC: [&str; 5] = ["root", "files", "network", "test", "restart"];
+const ATOMIC: [&str; 6] = ["pod", "root", "files", "network", "test", "restart"];
 
 /// `current` with what differs between the translations of the old and the new definition. Pinned
 /// images and versions of secrets stay, unless the definition names others.

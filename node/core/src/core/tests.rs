@@ -91,12 +91,14 @@ pub(crate) fn allocation() -> Allocation {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),
         gpus: Vec::new(),
     };
     Allocation {
+        pod: None,
         id: AllocationId { slot, epoch },
         generation,
         phase: Phase::Starting,

@@ -48,6 +48,9 @@ const LOOK_AGAIN: Duration = Duration::from_secs(60);
 /// How many runs that are over are kept for people to look at.
 const RUNS_KEPT: usize = 10;
 
+/// The most active runs of a CronJob that allows them to overlap.
+const OVERLAPPING_MAX: usize = 100;
+
 /// The most old runs that go at a time.
 const REMOVED_MAX: usize = 50;
 
@@ -66,8 +69,10 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
             let is_void = |run: &JobId| {
                 job_status::is_over(view.cluster, run) || is_outdated(view, run, spec)
             };
+            let active_max =
+                if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
             if begins(view.cluster, now, job, due)
-                && runs_of(view.cluster, job).all(|(_, run)| is_void(&run))
+                && runs_of(view.cluster, job).filter(|(_, run)| !is_void(run)).count() < active_max
             {
                 let spec = schedule.run(*job, spec, due);
                 begin_run(view.cluster, now, (job, run), &spec, out);

@@ -65,6 +65,11 @@ pub(crate) fn would_take(view: View<'_>, node: &NodeId, slot: &SlotId, group: &G
         && bears(view.cluster, node, slot, group)
         && volumes::required_home(view.cluster, slot).is_none_or(|home| home == *node)
         && !volumes::sibling_writers(view.cluster, slot).contains(node)
+        && view
+            .cluster
+            .state()
+            .spec_of(&slot.job)
+            .is_none_or(|(_, spec)| super::affinity::obstacle(view, node, spec, slot).is_none())
 }
 
 /// All who live, with the least that each would take for a job's first copy. The order is this

@@ -125,8 +125,9 @@ impl Scheduler {
     fn hurry(&self, view: View<'_>, now: Now, lot: &Lot, spec: &JobSpec) -> Option<Hurry> {
         let until = self.drives.get(&lot.job)?.hurries_until.filter(|until| now.moment < *until)?;
         let is_plain = lot.homes.is_empty() && lot.doubted.is_empty() && !lot.all_or_none;
-        let is_told_by_adverts =
-            |it: &&GroupSpec| it.spread.is_empty() && it.volumes().next().is_none();
+        let is_told_by_adverts = |it: &&GroupSpec| {
+            it.spread.is_empty() && !it.has_affinity() && it.volumes().next().is_none()
+        };
         let group = spec.group(&lot.group).filter(|_| is_plain).filter(is_told_by_adverts)?;
         Some(Hurry::new(until, lot.indices.len(), feasibility::least_prices(view, group)))
     }

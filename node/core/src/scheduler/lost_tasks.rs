@@ -51,7 +51,15 @@ impl Scheduler {
                     let reason = format!("{} is gone, and {what}", cluster.node_name(node));
                     let (slot, end) = (slot.clone(), TaskEnd::Lost { reason });
                     let (generation, epoch, at) = (*generation, *epoch, now.wall);
-                    lost.push(Outcome { slot, generation, epoch, end, at, restarts: 0 });
+                    lost.push(Outcome {
+                        containers: Vec::new(),
+                        slot,
+                        generation,
+                        epoch,
+                        end,
+                        at,
+                        restarts: 0,
+                    });
                 }
             }
             unwritten.is_empty()

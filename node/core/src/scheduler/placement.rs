@@ -151,6 +151,7 @@ impl Scheduler {
         let may_go_anywhere = !group.keeps_files()
             && group.volumes().next().is_none()
             && group.max_per_node.is_none()
+            && !group.has_affinity()
             && !cluster.state().is_avoided(spec.known_as());
         // Room is made for one job, and not for its line.
         let seeks = self.drives.get(job).is_some_and(|drive| drive.seek.is_under_way());

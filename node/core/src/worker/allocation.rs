@@ -59,6 +59,8 @@ pub enum Cause {
     Moved,
     /// Its volume is moving to another node, was abandoned or is missing.
     VolumeWithdrawn,
+    /// A user deleted its pod.
+    Deleted,
 }
 
 /// What became of the fetch of an image that is needed only later.
@@ -172,6 +174,8 @@ pub struct Allocation {
     pub ready_since: Option<Moment>,
     /// What runs beside its task, or did, by name.
     pub sidecars: BTreeMap<String, Sidecar>,
+    /// In place of those, if it is a pod with a sandbox.
+    pub pod: Option<Box<super::pod::Pod>>,
     /// How its task ended, while its sidecars have yet to.
     pub over: Option<Over>,
     /// Which better claim runs beside its task, and since which moment; that may be before this start.
@@ -195,7 +199,17 @@ impl Allocation {
 
     /// The same with its sidecars, which are told after it.
     pub fn whole_grace_ms(&self) -> u64 {
-        self.grace_ms() + self.sidecars.values().map(Sidecar::grace_ms).max().unwrap_or(0)
+        let containers = self.sidecar_starts().map(|(.., grace_ms)| grace_ms);
+        self.grace_ms()
+            + self.sidecars.values().map(Sidecar::grace_ms).chain(containers).max().unwrap_or(0)
+    }
+
+    /// The name, last start and grace period of each launched task but the first.
+    pub fn sidecar_starts(&self) -> impl Iterator<Item = (&str, u32, u64)> {
+        let native = self.sidecars.iter().filter_map(|(name, sidecar)| {
+            Some((name.as_str(), sidecar.start?, sidecar.grace_ms()))
+        });
+        native.chain(self.pod.iter().flat_map(|pod| pod.starts()))
     }
 
     /// Whether its task, which runs, was told to make way for one that matters more.
@@ -238,7 +252,14 @@ impl Allocation {
         };
         let sidecars = self.sidecars.values().filter_map(Sidecar::deadline);
         let sidecars = sidecars.filter(|_| self.wants_sidecars());
-        own.into_iter().chain(self.lease.as_ref().map(Lease::deadline)).chain(sidecars).min()
+        let pod = self.pod.as_ref().and_then(|pod| {
+            if self.stop.is_some() && !pod.is_stopping() { Some(Moment(0)) } else { pod.deadline() }
+        });
+        own.into_iter()
+            .chain(pod)
+            .chain(self.lease.as_ref().map(Lease::deadline))
+            .chain(sidecars)
+            .min()
     }
 
     /// The launch of a task of it, as of that spec.
@@ -302,6 +323,7 @@ impl Allocation {
             (Some(Cause::VolumeWithdrawn), _) => TaskEnd::Lost {
                 reason: "its volume was moved, remounted or abandoned, or is missing".to_owned(),
             },
+            (Some(Cause::Deleted), _) => TaskEnd::Lost { reason: "its pod was deleted".to_owned() },
             (None, end) => end,
         }
     }

@@ -11,6 +11,7 @@ mod gang;
 mod health_checks;
 mod lease_renewal;
 mod lifecycle;
+pub(crate) mod pods;
 mod rebalance;
 mod recovery;
 pub(crate) mod reschedule;
@@ -132,6 +133,7 @@ impl Allocations {
     pub(crate) fn tick(&mut self, cx: &mut AllocationsContext<'_>, now: Now, out: &mut Outbox) {
         self.tick_holdings(cx, now, out);
         self.tick_sidecars(cx.cluster, now, out);
+        self.tick_pods(cx, now, out);
         self.tick_trials(now, out);
     }
 

@@ -207,7 +207,16 @@ impl Bidder {
 
     /// Why this node never runs a group that others might.
     pub fn unfit(&self, group: &GroupSpec) -> Option<Decline> {
-        let elsewhere = group.constraints.iter().find_map(|it| it.against(&self.place));
+        let elsewhere =
+            group.constraints.iter().find_map(|it| it.against(&self.place)).or_else(|| {
+                let architecture = Some(gossip_core::container::local_architecture());
+                let is_allowed = group.pod()?.affinity.allows(
+                    &self.place.name,
+                    &self.place.labels,
+                    architecture,
+                );
+                (!is_allowed).then(|| "its node affinity excludes this node".to_owned())
+            });
         let elsewhere = elsewhere.or_else(|| self.stock.platform_mismatch(group));
         let distrust = group.needs_trust(&self.place.id).filter(|_| self.trust == Trust::Withheld);
         let distrust = distrust.map(|asks| format!("{asks}, and this node has no --trust-jobs"));

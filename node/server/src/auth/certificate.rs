@@ -41,13 +41,7 @@ pub(crate) fn acceptor(
                 )
             })
             .collect();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder =
-            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let config = builder
-            .with_no_client_auth()
-            .with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
-        Ok::<_, Box<dyn Error>>((TlsAcceptor::from(Arc::new(config)), pem))
+        Ok::<_, Box<dyn Error>>((acceptor_with(chain, PrivateKeyDer::from_pem_file(key)?)?, pem))
     };
     open().map_err(|error| {
         Complaint::new(
@@ -57,6 +51,24 @@ pub(crate) fn acceptor(
         .because(error)
         .hint("--http-cert takes a PEM certificate chain, and --http-key its unencrypted PEM key")
     })
+}
+
+/// `pem` holds a certificate chain and its key.
+pub(crate) fn acceptor_from_pem(pem: &str) -> Result<TlsAcceptor, Box<dyn Error>> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?;
+    Ok(acceptor_with(chain, PrivateKeyDer::from_pem_slice(pem.as_bytes())?)?)
+}
+
+fn acceptor_with(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<TlsAcceptor, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 fn names(node: &str, ip: IpAddr) -> Vec<String> {

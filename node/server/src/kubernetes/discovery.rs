@@ -1,128 +1,175 @@
 //! The documents from which clients learn the version and the resources of the server.
 
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::response::{IntoResponse as _, Response};
 use serde_json::{Map, Value, json};
 use starling_api::frameworks::kubernetes::Resource;
 
-const GROUPS: [&str; 4] = ["apps", "batch", "discovery.k8s.io", "networking.k8s.io"];
+use super::catalog::{Kind, Subresource};
+use super::route::{Verb, segments};
 
-pub(super) fn document(path: &[&str]) -> Option<Value> {
-    let group = |name: &str| {
-        let version = json!({ "groupVersion": format!("{name}/v1"), "version": "v1" });
-        json!({
-            "apiVersion": "v1",
-            "kind": "APIGroup",
-            "name": name,
-            "versions": [version],
-            "preferredVersion": version,
-        })
-    };
-    Some(match path {
-        ["version"] => {
-            json!({
-                "major": "1",
-                "minor": "34",
-                "gitVersion": concat!("v1.34.0+starling-", env!("CARGO_PKG_VERSION")),
-                "platform": format!("linux/{}", gossip_core::container::local_architecture()),
-            })
-        }
+/// What `kubectl get all` lists.
+const CATEGORY_ALL: [Resource; 8] = [
+    Resource::Pod,
+    Resource::Service,
+    Resource::DaemonSet,
+    Resource::Deployment,
+    Resource::ReplicaSet,
+    Resource::StatefulSet,
+    Resource::Job,
+    Resource::CronJob,
+];
+
+/// Answers the paths that every authenticated caller may read.
+pub(super) fn respond(path: &str) -> Option<Response> {
+    let parts = segments(path);
+    let document = match &parts[..] {
+        ["healthz" | "livez" | "readyz"] => return Some("ok".into_response()),
+        // kubectl checks a `List` against this protobuf document. An empty one has no schemas.
+        ["openapi", "v2"] => return Some(Bytes::new().into_response()),
+        ["openapi", "v3"] => openapi_index(),
+        ["openapi", "v3", rest @ ..] => openapi(&kinds_at(rest))?,
+        ["version"] => version(),
         ["api"] => {
             json!({ "kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [] })
         }
         ["apis"] => {
-            json!({ "apiVersion": "v1", "kind": "APIGroupList", "groups": GROUPS.map(group) })
+            let mut groups: BTreeMap<_, _> = Kind::all().map(|kind| (kind.group(), kind)).collect();
+            groups.remove("");
+            let groups: Vec<_> = groups.into_values().map(group).collect();
+            json!({ "apiVersion": "v1", "kind": "APIGroupList", "groups": groups })
         }
-        ["apis", name] if GROUPS.contains(name) => group(name),
-        ["api", "v1"] => resources("v1"),
-        ["apis", name, "v1"] if GROUPS.contains(name) => resources(&format!("{name}/v1")),
-        ["openapi", "v3"] => {
-            let paths =
-                GROUPS.iter().map(|it| format!("apis/{it}/v1")).chain(["api/v1".to_owned()]);
-            json!({
-                "paths": paths.map(|it| (it.clone(), json!({ "serverRelativeURL": format!("/openapi/v3/{it}") })))
-                    .collect::<Map<_, _>>(),
-            })
-        }
-        ["openapi", "v3", "api", "v1"] => openapi("v1"),
-        ["openapi", "v3", "apis", name, "v1"] if GROUPS.contains(name) => {
-            openapi(&format!("{name}/v1"))
-        }
-        _ => return None,
+        ["apis", name] => group(Kind::all().find(|kind| kind.group() == *name)?),
+        other => resources(&kinds_at(other))?,
+    };
+    Some(Json(document).into_response())
+}
+
+/// Generated clients require every field, including those that describe a Go build.
+fn version() -> Value {
+    json!({
+        "major": "1",
+        "minor": "34",
+        "gitVersion": concat!("v1.34.0+starling-", env!("CARGO_PKG_VERSION")),
+        "gitCommit": "unknown",
+        "gitTreeState": "unknown",
+        "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "none",
+        "compiler": "rustc",
+        "platform": format!("linux/{}", gossip_core::container::local_architecture()),
     })
 }
 
-fn of_version(version: &str) -> impl Iterator<Item = Resource> {
-    Resource::ALL.into_iter().filter(move |it| it.names().api_version == version)
+fn group(kind: Kind) -> Value {
+    let version = json!({ "groupVersion": kind.names.api_version, "version": kind.version() });
+    json!({
+        "apiVersion": "v1",
+        "kind": "APIGroup",
+        "name": kind.group(),
+        "versions": [version],
+        "preferredVersion": version,
+    })
 }
 
-fn resources(version: &str) -> Value {
-    let mut all = Vec::new();
-    for resource in of_version(version) {
-        let names = resource.names();
-        let verbs =
-            ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
-        all.push(json!({
-            "name": names.plural,
-            "singularName": names.kind.to_lowercase(),
-            "kind": names.kind,
-            "namespaced": resource.is_namespaced(),
-            "shortNames": Vec::from_iter(names.short),
-            "verbs": &verbs[..if resource.is_writable() { 8 } else { 3 }],
-            "categories":
-                Vec::from_iter((resource.is_workload() || resource == Resource::Service).then_some("all")),
+fn kinds_at(path: &[&str]) -> Vec<Kind> {
+    let (group, version) = match path {
+        ["api", version] => ("", *version),
+        ["apis", group, version] => (*group, *version),
+        _ => return Vec::new(),
+    };
+    Kind::all().filter(|kind| kind.group() == group && kind.version() == version).collect()
+}
+
+fn prefix(kind: Kind) -> String {
+    let root = if kind.group().is_empty() { "api" } else { "apis" };
+    format!("{root}/{}", kind.names.api_version)
+}
+
+fn verb_names(verbs: &[Verb]) -> Vec<&'static str> {
+    verbs.iter().copied().map(Verb::name).collect()
+}
+
+fn resources(kinds: &[Kind]) -> Option<Value> {
+    let version = kinds.first()?.names.api_version;
+    let mut resources = Vec::new();
+    for kind in kinds {
+        let is_in_all = kind.resource().is_some_and(|resource| CATEGORY_ALL.contains(&resource));
+        resources.push(json!({
+            "name": kind.names.plural,
+            "singularName": kind.names.kind.to_lowercase(),
+            "kind": kind.names.kind,
+            "namespaced": kind.is_namespaced,
+            "shortNames": Vec::from_iter(kind.names.short),
+            "verbs": verb_names(kind.verbs()),
+            "categories": Vec::from_iter(is_in_all.then_some("all")),
         }));
-        let part = |name: &str, kind: &str, verbs: &[&str]| {
-            json!({
-                "name": format!("{}/{name}", names.plural),
-                "singularName": "",
-                "kind": kind,
-                "namespaced": true,
-                "verbs": verbs,
-            })
-        };
-        if resource == Resource::Pod {
-            all.extend([
-                part("log", "Pod", &["get"]),
-                part("exec", "PodExecOptions", &["get", "create"]),
-            ]);
-        } else if resource == Resource::Deployment {
-            let mut scale = part("scale", "Scale", &["get", "patch", "update"]);
-            (scale["group"], scale["version"]) = ("autoscaling".into(), "v1".into());
-            all.push(scale);
-        }
+        resources.extend(kind.subresources().iter().map(|part| subresource(*kind, *part)));
     }
-    json!({
+    Some(json!({
         "apiVersion": "v1",
         "kind": "APIResourceList",
         "groupVersion": version,
-        "resources": all,
-    })
+        "resources": resources,
+    }))
 }
 
-/// It has no schemas. It only tells kubectl that the server validates fields.
-fn openapi(version: &str) -> Value {
-    let operation = |resource: Resource| {
-        let kind = json!({
-            "group": version.strip_suffix("/v1").unwrap_or_default(),
-            "version": "v1",
-            "kind": resource.names().kind,
-        });
-        let parameters =
-            json!([{ "name": "fieldValidation", "in": "query", "schema": { "type": "string" } }]);
-        (
-            format!("/{version}/{}/{{name}}", resource.names().plural),
-            json!({
-                "patch": {
-                    "x-kubernetes-group-version-kind": kind,
-                    "parameters": parameters,
-                    "responses": {},
-                },
-            }),
-        )
+fn subresource(parent: Kind, subresource: Subresource) -> Value {
+    let (kind, group) = match subresource {
+        Subresource::Status | Subresource::Log => (parent.names.kind, None),
+        Subresource::Exec => ("PodExecOptions", None),
+        Subresource::Attach => ("PodAttachOptions", None),
+        Subresource::PortForward => ("PodPortForwardOptions", None),
+        Subresource::Scale => ("Scale", Some("autoscaling")),
+        Subresource::Eviction => ("Eviction", Some("policy")),
     };
-    json!({
+    let mut entry = json!({
+        "name": format!("{}/{}", parent.names.plural, subresource.name()),
+        "singularName": "",
+        "kind": kind,
+        "namespaced": parent.is_namespaced,
+        "verbs": verb_names(subresource.verbs()),
+    });
+    if let Some(group) = group {
+        entry["group"] = group.into();
+        entry["version"] = "v1".into();
+    }
+    entry
+}
+
+fn openapi_index() -> Value {
+    let link = |path: String| {
+        let link = json!({ "serverRelativeURL": format!("/openapi/v3/{path}") });
+        (path, link)
+    };
+    let paths: Map<_, _> = Kind::all().map(prefix).map(link).collect();
+    json!({ "paths": paths })
+}
+
+/// The document has no schemas. It only shows kubectl that the server validates fields.
+fn openapi(kinds: &[Kind]) -> Option<Value> {
+    let version = kinds.first()?.names.api_version;
+    let operation = |kind: &Kind| {
+        let patch = json!({
+            "x-kubernetes-group-version-kind": {
+                "group": kind.group(),
+                "version": kind.version(),
+                "kind": kind.names.kind,
+            },
+            "parameters": [
+                { "name": "fieldValidation", "in": "query", "schema": { "type": "string" } },
+            ],
+            "responses": {},
+        });
+        (format!("/{}/{}/{{name}}", prefix(*kind), kind.names.plural), json!({ "patch": patch }))
+    };
+    let paths: Map<_, _> = kinds.iter().map(operation).collect();
+    Some(json!({
         "openapi": "3.0.0",
         "info": { "title": "Starling", "version": version },
-        "paths": of_version(version).map(operation).collect::<Map<_, _>>(),
+        "paths": paths,
         "components": { "schemas": {} },
-    })
+    }))
 }

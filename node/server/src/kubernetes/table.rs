@@ -1,81 +1,76 @@
 //! The columns that `kubectl get` prints.
 
 use serde_json::{Value, json};
-use starling_api::frameworks::kubernetes::{Resource, entries, items, meta};
+use starling_api::frameworks::kubernetes::{Resource, entries, items, meta, selector};
 
-/// A name that starts with `+` is shown only with `-o wide`.
-fn cells(resource: Resource, object: &Value) -> Vec<(&'static str, String)> {
+/// An empty cell would shift the later columns for scripts that split at spaces.
+const NONE: &str = "<none>";
+const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// Column names with their values. A name that starts with `+` is shown only with `-o wide`.
+type Cells = Vec<(&'static str, String)>;
+
+pub(super) fn columns(resource: Option<Resource>) -> Value {
+    let column = |(marked, _): (&str, String)| {
+        let name = marked.trim_start_matches('+');
+        json!({
+            "name": name,
+            "type": "string",
+            "format": if name == "Name" { "name" } else { "" },
+            "description": "",
+            "priority": u8::from(marked.starts_with('+')),
+        })
+    };
+    cells(resource, &Value::Null).into_iter().map(column).collect()
+}
+
+pub(super) fn row(resource: Option<Resource>, object: &Value) -> Vec<String> {
+    let cells = cells(resource, object).into_iter();
+    cells.map(|(_, value)| if value.is_empty() { NONE.to_owned() } else { value }).collect()
+}
+
+fn cells(resource: Option<Resource>, object: &Value) -> Cells {
+    let own = resource.map(|resource| cells_of_kind(resource, object)).unwrap_or_default();
+    let name = meta(object, "name").to_owned();
+    if resource == Some(Resource::Event) {
+        return [own, vec![("+Name", name)]].concat();
+    }
+    let created = &object["metadata"]["creationTimestamp"];
+    [vec![("Name", name)], own, vec![("Age", age(created))]].concat()
+}
+
+fn cells_of_kind(resource: Resource, object: &Value) -> Cells {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let text = |value: &Value| {
-        value.as_str().map_or_else(
-            || if value.is_null() { "<none>".to_owned() } else { value.to_string() },
-            str::to_owned,
-        )
-    };
-    let number = |value: &Value| value.as_u64().unwrap_or(0).to_string();
-    // An empty cell would shift the later columns for scripts that split at spaces.
-    let list = |of: &Value, each: &dyn Fn(&Value) -> String| {
-        let cells: Vec<_> = items(of).map(each).collect();
-        if cells.is_empty() { text(&Value::Null) } else { cells.join(",") }
-    };
-    let holds = |kind: &str| {
-        items(&status["conditions"]).any(|it| it["type"] == kind && it["status"] == "True")
-    };
+    let ready = || format!("{}/{}", number(&status["readyReplicas"]), number(&spec["replicas"]));
     match resource {
-        Resource::Pod => {
-            let (all, first) = (&status["containerStatuses"], &status["containerStatuses"][0]);
-            let reason_of =
-                |it: &Value| entries(&it["state"]).find_map(|it| it.1.get("reason")).map(text);
-            let mut init = items(&status["initContainerStatuses"]).filter_map(reason_of);
-            let failed = init
-                .find(|it| ["Error", "CrashLoopBackOff"].contains(&it.as_str()))
-                .filter(|_| !holds("Initialized"));
-            let reason = failed
-                .map(|it| format!("Init:{it}"))
-                .or_else(|| reason_of(first))
-                .unwrap_or_else(|| text(&status["phase"]));
-            let ready = format!(
-                "{}/{}",
-                items(all).filter(|it| it["ready"] == true).count(),
-                items(all).count()
-            );
-            vec![
-                ("Ready", ready),
-                ("Status", reason),
-                ("Restarts", number(&first["restartCount"])),
-                ("+IP", text(&status["podIP"])),
-                ("+Node", text(&spec["nodeName"])),
-            ]
-        }
-        Resource::Deployment => {
-            let ready =
-                format!("{}/{}", number(&status["readyReplicas"]), number(&spec["replicas"]));
-            vec![
-                ("Ready", ready),
-                ("Up-to-date", number(&status["updatedReplicas"])),
-                ("Available", number(&status["availableReplicas"])),
-            ]
-        }
-        Resource::DaemonSet => [
-            ("Desired", "desiredNumberScheduled"),
-            ("Current", "currentNumberScheduled"),
-            ("Ready", "numberReady"),
-        ]
-        .map(|(name, it)| (name, number(&status[it])))
-        .into(),
+        Resource::Pod => pod_cells(object),
+        Resource::Deployment => vec![
+            ("Ready", ready()),
+            ("Up-to-date", number(&status["updatedReplicas"])),
+            ("Available", number(&status["availableReplicas"])),
+        ],
+        Resource::StatefulSet => vec![("Ready", ready())],
+        Resource::ReplicaSet => vec![
+            ("Desired", number(&spec["replicas"])),
+            ("Current", number(&status["replicas"])),
+            ("Ready", number(&status["readyReplicas"])),
+        ],
+        Resource::DaemonSet => vec![
+            ("Desired", number(&status["desiredNumberScheduled"])),
+            ("Current", number(&status["currentNumberScheduled"])),
+            ("Ready", number(&status["numberReady"])),
+        ],
+        Resource::ControllerRevision => vec![
+            ("Controller", list(&object["metadata"]["ownerReferences"], reference).to_lowercase()),
+            ("Revision", number(&object["revision"])),
+        ],
         Resource::Job => {
             let state =
-                ["Complete", "Failed"].into_iter().find(|it| holds(it)).unwrap_or("Running");
+                ["Complete", "Failed", "Suspended"].into_iter().find(|state| holds(object, state));
+            let wanted = spec["completions"].as_u64().unwrap_or(1);
             vec![
-                ("Status", state.to_owned()),
-                (
-                    "Completions",
-                    format!(
-                        "{}/{}",
-                        number(&status["succeeded"]),
-                        spec["completions"].as_u64().unwrap_or(1)
-                    ),
-                ),
+                ("Status", state.unwrap_or("Running").to_owned()),
+                ("Completions", format!("{}/{wanted}", number(&status["succeeded"]))),
             ]
         }
         Resource::CronJob => vec![
@@ -83,82 +78,185 @@ fn cells(resource: Resource, object: &Value) -> Vec<(&'static str, String)> {
             ("Suspend", text(&spec["suspend"])),
             ("Last Schedule", text(&status["lastScheduleTime"])),
         ],
-        Resource::Service => {
-            let port = |it: &Value| {
-                format!(
-                    "{}{}/{}",
-                    it["port"],
-                    it.get("nodePort").map_or(String::new(), |it| format!(":{it}")),
-                    text(&it["protocol"])
-                )
-            };
+        Resource::Service => vec![
+            ("Type", text(&spec["type"])),
+            ("Cluster-IP", text(&spec["clusterIP"])),
+            ("External-IP", list(&status["loadBalancer"]["ingress"], |entry| text(&entry["ip"]))),
+            ("Port(s)", list(&spec["ports"], service_port)),
+        ],
+        Resource::Endpoints => vec![("Endpoints", list(&object["subsets"], subset_addresses))],
+        Resource::EndpointSlice => {
+            vec![("Endpoints", list(&object["endpoints"], |entry| text(&entry["addresses"][0])))]
+        }
+        Resource::Ingress => {
+            let host = |rule: &Value| rule["host"].as_str().unwrap_or("*").to_owned();
+            vec![("Hosts", list(&spec["rules"], host))]
+        }
+        Resource::NetworkPolicy => vec![("+Pod-Selector", selector::to_text(&spec["podSelector"]))],
+        Resource::ConfigMap | Resource::Secret => {
+            let keys = entries(&object["data"]).chain(entries(&object["binaryData"]));
+            vec![("Data", keys.count().to_string())]
+        }
+        Resource::Claim | Resource::Namespace if is_terminating(object) => {
+            vec![("Status", "Terminating".to_owned())]
+        }
+        Resource::Claim | Resource::Namespace => vec![("Status", text(&status["phase"]))],
+        Resource::StorageClass => {
+            let is_default = object["metadata"]["annotations"][DEFAULT_CLASS_ANNOTATION] == "true";
             vec![
-                ("Type", text(&spec["type"])),
-                ("Cluster-IP", text(&spec["clusterIP"])),
-                ("External-IP", list(&status["loadBalancer"]["ingress"], &|it| text(&it["ip"]))),
-                ("Port(s)", list(&spec["ports"], &port)),
+                ("Provisioner", text(&object["provisioner"])),
+                ("ReclaimPolicy", text(&object["reclaimPolicy"])),
+                ("VolumeBindingMode", text(&object["volumeBindingMode"])),
+                ("Default", is_default.to_string()),
             ]
         }
-        Resource::Ingress => vec![(
-            "Hosts",
-            list(&spec["rules"], &|it| it["host"].as_str().unwrap_or("*").to_owned()),
-        )],
-        Resource::ConfigMap | Resource::Secret => vec![(
-            "Data",
-            entries(&object["data"]).chain(entries(&object["binaryData"])).count().to_string(),
-        )],
-        Resource::Claim | Resource::Namespace => vec![("Status", text(&status["phase"]))],
-        Resource::Node => vec![
-            ("Status", if holds("Ready") { "Ready" } else { "NotReady" }.to_owned()),
-            ("Version", text(&status["nodeInfo"]["kubeletVersion"])),
-        ],
-        Resource::EndpointSlice => {
-            vec![("Endpoints", list(&object["endpoints"], &|it| text(&it["addresses"][0])))]
+        Resource::Node => {
+            let health = if holds(object, "Ready") { "Ready" } else { "NotReady" };
+            let cordon = if spec["unschedulable"] == true { ",SchedulingDisabled" } else { "" };
+            vec![
+                ("Status", format!("{health}{cordon}")),
+                ("Version", text(&status["nodeInfo"]["kubeletVersion"])),
+            ]
         }
-        Resource::NetworkPolicy | Resource::ReplicaSet | Resource::Event => Vec::new(),
+        Resource::DisruptionBudget => vec![
+            ("Min Available", text(&spec["minAvailable"])),
+            ("Max Unavailable", text(&spec["maxUnavailable"])),
+            ("Allowed Disruptions", number(&status["disruptionsAllowed"])),
+        ],
+        Resource::ServiceAccount => {
+            vec![("Secrets", items(&object["secrets"]).count().to_string())]
+        }
+        Resource::Role | Resource::ClusterRole => Vec::new(),
+        Resource::RoleBinding | Resource::ClusterRoleBinding => vec![
+            ("Role", reference(&object["roleRef"])),
+            ("+Subjects", list(&object["subjects"], reference)),
+        ],
+        Resource::Event => vec![
+            ("Last Seen", age(&object["lastTimestamp"])),
+            ("Type", text(&object["type"])),
+            ("Reason", text(&object["reason"])),
+            ("Object", reference(&object["involvedObject"]).to_lowercase()),
+            ("Message", text(&object["message"])),
+            ("+Count", text(&object["count"])),
+        ],
     }
 }
 
-pub(super) fn of(resource: Resource, all: &[Value], version: &str, with_objects: bool) -> Value {
-    let row = |object: &Value| {
-        let created = meta(object, "creationTimestamp").parse::<jiff::Timestamp>().ok();
-        let age = created.map_or("<unknown>".to_owned(), |it| {
-            starling_api::times::show(
-                u64::try_from(jiff::Timestamp::now().as_second() - it.as_second()).unwrap_or(0),
-            )
-        });
-        [
-            vec![("Name", meta(object, "name").to_owned())],
-            cells(resource, object),
-            vec![("Age", age)],
-        ]
-        .concat()
+fn pod_cells(pod: &Value) -> Cells {
+    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let sidecars = items(&spec["initContainers"]).filter(|init| is_sidecar(pod, init));
+    let total = items(&spec["containers"]).chain(sidecars).count();
+    let inits = items(&status["initContainerStatuses"]);
+    let lasting = inits
+        .clone()
+        .filter(|init| is_sidecar(pod, init))
+        .chain(items(&status["containerStatuses"]));
+    let ready = lasting.clone().filter(|container| container["ready"] == true).count();
+    let restarts = |container: &Value| container["restartCount"].as_u64().unwrap_or(0);
+    let (state, restarts) = match init_state(pod) {
+        Some(state) => (format!("Init:{state}"), inits.map(restarts).sum::<u64>()),
+        None => (pod_state(pod), lasting.map(restarts).sum::<u64>()),
     };
-    let column = |(name, _): (&str, String)| {
-        json!({
-            "name": name.trim_start_matches('+'),
-            "type": "string",
-            "format": if name == "Name" { "name" } else { "" },
-            "description": "",
-            "priority": u8::from(name.starts_with('+')),
-        })
+    vec![
+        ("Ready", format!("{ready}/{total}")),
+        ("Status", if is_terminating(pod) { "Terminating".to_owned() } else { state }),
+        ("Restarts", restarts.to_string()),
+        ("+IP", text(&status["podIP"])),
+        ("+Node", text(&spec["nodeName"])),
+    ]
+}
+
+/// `container` is the spec or the status of an init container.
+fn is_sidecar(pod: &Value, container: &Value) -> bool {
+    items(&pod["spec"]["initContainers"])
+        .any(|init| init["name"] == container["name"] && init["restartPolicy"] == "Always")
+}
+
+/// The progress or the problem of a pod that is still initializing.
+fn init_state(pod: &Value) -> Option<String> {
+    if holds(pod, "Initialized") {
+        return None;
+    }
+    let is_done = |init: &Value| {
+        init["state"]["terminated"]["exitCode"] == 0
+            || (is_sidecar(pod, init) && init["started"] == true)
     };
-    let rows = all.iter().map(|object| {
-        let partial = json!({
-            "apiVersion": "meta.k8s.io/v1",
-            "kind": "PartialObjectMetadata",
-            "metadata": object["metadata"],
-        });
-        json!({
-            "cells": row(object).into_iter().map(|it| it.1).collect::<Vec<_>>(),
-            "object": if with_objects { object } else { &partial },
-        })
-    });
-    json!({
-        "apiVersion": "meta.k8s.io/v1",
-        "kind": "Table",
-        "metadata": { "resourceVersion": version },
-        "columnDefinitions": row(&Value::Null).into_iter().map(column).collect::<Vec<_>>(),
-        "rows": rows.collect::<Vec<_>>(),
+    let mut inits = items(&pod["status"]["initContainerStatuses"]).enumerate();
+    let (done, current) = inits.find(|(_, init)| !is_done(init))?;
+    Some(match stop_reason(current) {
+        None | Some("PodInitializing") => {
+            format!("{done}/{}", items(&pod["spec"]["initContainers"]).count())
+        }
+        Some(reason) => reason.to_owned(),
     })
+}
+
+fn pod_state(pod: &Value) -> String {
+    let status = &pod["status"];
+    let reasons = || items(&status["containerStatuses"]).filter_map(stop_reason);
+    match reasons().find(|reason| *reason != "Completed") {
+        Some(problem) => problem.to_owned(),
+        None if status["reason"].is_string() => text(&status["reason"]),
+        None if status["phase"] == "Succeeded" => "Completed".to_owned(),
+        None if status["phase"] == "Running"
+            && reasons().next().is_some()
+            && !holds(pod, "Ready") =>
+        {
+            "NotReady".to_owned()
+        }
+        None => text(&status["phase"]),
+    }
+}
+
+/// Why a container is waiting or has terminated.
+fn stop_reason(container: &Value) -> Option<&str> {
+    entries(&container["state"]).find_map(|(_, state)| state["reason"].as_str())
+}
+
+fn service_port(port: &Value) -> String {
+    let node_port = port.get("nodePort").map(|number| format!(":{number}")).unwrap_or_default();
+    format!("{}{node_port}/{}", port["port"], text(&port["protocol"]))
+}
+
+fn subset_addresses(subset: &Value) -> String {
+    list(&subset["addresses"], |address| {
+        let ip = text(&address["ip"]);
+        let with_ports = list(&subset["ports"], |port| format!("{ip}:{}", port["port"]));
+        if with_ports.is_empty() { ip } else { with_ports }
+    })
+}
+
+fn holds(object: &Value, kind: &str) -> bool {
+    items(&object["status"]["conditions"])
+        .any(|condition| condition["type"] == kind && condition["status"] == "True")
+}
+
+fn is_terminating(object: &Value) -> bool {
+    !meta(object, "deletionTimestamp").is_empty()
+}
+
+fn reference(target: &Value) -> String {
+    format!("{}/{}", text(&target["kind"]), text(&target["name"]))
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+fn number(value: &Value) -> String {
+    value.as_u64().unwrap_or(0).to_string()
+}
+
+fn list(values: &Value, show: impl Fn(&Value) -> String) -> String {
+    items(values).map(show).filter(|shown| !shown.is_empty()).collect::<Vec<_>>().join(",")
+}
+
+fn age(time: &Value) -> String {
+    let Ok(time) = text(time).parse::<jiff::Timestamp>() else { return "<unknown>".to_owned() };
+    let seconds = jiff::Timestamp::now().as_second() - time.as_second();
+    starling_api::times::show(u64::try_from(seconds).unwrap_or(0))
 }

@@ -1,162 +1,174 @@
 //! Watches: encodes changed objects as events.
 //!
-//! There is no history. A watch can continue only from a list that this agent answered recently;
-//! any other version gets 410, which makes clients list again.
+//! A version that this listener does not remember gets 410, which makes clients list again.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use serde_json::{Value, json};
 use starling_agent::kubernetes::{Delta, ObjectWatch};
-use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_api::frameworks::kubernetes::meta;
+use starling_api::frameworks::kubernetes::selector::Selector;
 
-use super::{Call, Reply, Status};
+use super::call::Call;
+use super::history::{self, Known, Recorder};
+use super::status::{Reply, Status};
+use super::view::{self, Form};
 use crate::streams::{Sender, produced, send_line};
 
-const LISTS_KEPT: usize = 64;
+/// The list version of a kind that never has objects.
+pub(super) const EMPTY_VERSION: &str = "1";
 
-/// Objects by their uid. Those of a remembered list have only their identity.
-type Known = BTreeMap<String, Value>;
-
-#[derive(Debug, Default)]
-pub(super) struct Lists(Mutex<VecDeque<(String, Arc<Known>)>>);
-
-impl Lists {
-    /// Returns the list's version, which cannot be guessed.
-    pub(super) fn remember(&self, all: &[Value]) -> String {
-        let identity = |it: &Value| {
-            let fields: serde_json::Map<_, _> = ["name", "namespace", "uid", "resourceVersion"]
-                .into_iter()
-                .map(|key| (key.to_owned(), meta(it, key).into()))
-                .collect();
-            (
-                meta(it, "uid").to_owned(),
-                json!({ "apiVersion": it["apiVersion"], "kind": it["kind"], "metadata": fields }),
-            )
-        };
-        let (version, mut kept) = (
-            (rand::random::<u64>() >> 1).to_string(),
-            self.0.lock().unwrap_or_else(PoisonError::into_inner),
-        );
-        kept.truncate(LISTS_KEPT - 1);
-        kept.push_front((version.clone(), Arc::new(all.iter().map(identity).collect())));
-        version
-    }
-
-    fn find(&self, version: &str) -> Option<Arc<Known>> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .find(|it| it.0 == version)
-            .map(|it| it.1.clone())
-    }
-}
-
-pub(super) async fn stream(call: Call, resource: Resource, namespace: Option<String>) -> Reply {
+pub(super) async fn stream(call: Call) -> Reply {
     let selector = call.selector()?;
-    let (mut first, watch) = call
-        .service
-        .watch_kubernetes(&call.principal, resource, namespace.as_deref(), selector.name())
-        .await?;
-    first.retain(|object| selector.matches(object));
-    let known = match call
-        .value("resourceVersion")
-        .filter(|it| !["", "0"].contains(it) && !call.flag("sendInitialEvents"))
-    {
-        None => Some(Known::new()),
-        // A client may also start from the one object that it has read.
-        Some(version) if matches!(&first[..], [only] if meta(only, "resourceVersion") == version) => {
-            Some(by_uid(first.clone()))
+    let seconds = call.number::<u64>("timeoutSeconds")?.filter(|seconds| *seconds > 0);
+    let limit = seconds.map_or(Duration::MAX, Duration::from_secs);
+    let (mut objects, source) = match call.route.kind.resource() {
+        Some(resource) => {
+            let namespace = call.route.namespace.as_deref();
+            let (objects, source) = call
+                .service
+                .watch_kubernetes(&call.principal, resource, namespace, selector.name())
+                .await?;
+            (objects, Some(source))
         }
-        Some(version) => call.lists.find(version).map(|it| Known::clone(&it)),
+        None => (Vec::new(), None),
     };
-    let limit = call
-        .value("timeoutSeconds")
-        .and_then(|it| it.parse::<u32>().ok())
-        .filter(|it| *it > 0)
-        .map_or(Duration::MAX, |it| Duration::from_secs(it.into()));
-    let body = produced(&call.service.clone(), async move |to| match known {
-        Some(known) => {
-            tokio::time::timeout(limit, follow(&call, (resource, watch), known, first, &to))
-                .await
-                .ok()
-                .flatten()
-        }
-        None => send_line(
-            &to,
-            &json!({
-                "type": "ERROR",
-                "object": Status::new(StatusCode::GONE, "Expired", "too old resource version").1,
-            }),
-        )
-        .await,
-    });
-    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+    objects.retain(|object| selector.matches(object));
+    let version = match call.value("resourceVersion") {
+        _ if source.is_none() || call.flag("sendInitialEvents") => "",
+        None | Some("0") => "",
+        Some(version) => version,
+    };
+    let Some(known) = known_at(&call, version, &selector, &objects) else {
+        let status = Status::new(StatusCode::GONE, "Expired", "too old resource version");
+        let event = json!({ "type": "ERROR", "object": status.into_object() });
+        return respond(Body::from(format!("{event}\n")));
+    };
+    let first = Delta { replaced: known.keys().cloned().collect(), objects };
+    let recorder = call.history.record_watch(call.history_key(), known, version);
+    let service = call.service.clone();
+    respond(produced(&service, move |to| {
+        Watcher { call, selector, recorder, objects: BTreeMap::new(), to }.run(first, source, limit)
+    }))
 }
 
-fn by_uid(all: Vec<Value>) -> Known {
-    all.into_iter().map(|it| (meta(&it, "uid").to_owned(), it)).collect()
+fn respond(events: Body) -> Reply {
+    Ok(([(header::CONTENT_TYPE, "application/json")], events).into_response())
 }
 
-async fn follow(
-    call: &Call,
-    (resource, mut watch): (Resource, ObjectWatch),
-    mut known: Known,
-    first: Vec<Value>,
-    to: &Sender,
-) -> Option<()> {
-    let selector = call.selector().ok()?;
-    let mut bookmark = call.flag("sendInitialEvents").then(|| call.lists.remember(&first));
-    let (mut before, mut now) = (std::mem::take(&mut known), by_uid(first));
-    loop {
-        let deleted =
-            before.iter().filter(|it| !now.contains_key(it.0)).map(|it| ("DELETED", it.1));
-        let changed = now.iter().filter_map(|(uid, object)| match before.get(uid) {
-            None => Some(("ADDED", object)),
-            Some(old) => (meta(old, "resourceVersion") != meta(object, "resourceVersion"))
-                .then_some(("MODIFIED", object)),
+/// What a client that has seen `version` knows.
+fn known_at(call: &Call, version: &str, selector: &Selector, present: &[Value]) -> Option<Known> {
+    if version.is_empty() {
+        return Some(Known::new());
+    }
+    let key = call.history_key();
+    if let Some(known) = call.history.find_read(&key, version) {
+        return Some(known);
+    }
+    if let Some(mut written) = call.history.find_write(&key.scope, version) {
+        written.retain(|uid, entry| {
+            present.iter().any(|object| meta(object, "uid") == uid.as_str())
+                || selector.matches(&json!({ "metadata": entry.metadata() }))
         });
-        let events: Vec<_> = deleted
-            .chain(changed)
-            .map(|(kind, it)| {
-                json!({
-                    "type": kind,
-                    "object": call.shown_alone(resource, it.clone()),
-                })
-            })
-            .collect();
-        for event in events {
-            send_line(to, &event).await?;
+        return Some(written);
+    }
+    // A client may also start from the one object that it has read.
+    matches!(present, [only] if meta(only, "resourceVersion") == version)
+        .then(|| history::known(present))
+}
+
+struct Watcher {
+    call: Call,
+    selector: Selector,
+    recorder: Recorder,
+    /// The latest state of each object by uid, for its DELETED event.
+    objects: BTreeMap<String, Value>,
+    to: Sender,
+}
+
+impl Watcher {
+    async fn run(
+        mut self,
+        first: Delta,
+        mut source: Option<ObjectWatch>,
+        limit: Duration,
+    ) -> Option<()> {
+        let mut expiry = std::pin::pin!(tokio::time::sleep(limit));
+        self.send_changes(first).await?;
+        if self.call.flag("sendInitialEvents") {
+            self.send_bookmark(json!({ "k8s.io/initial-events-end": "true" })).await?;
         }
-        if let Some(version) = bookmark.take() {
-            let (names, metadata) = (
-                resource.names(),
-                json!({
-                    "resourceVersion": version,
-                    "annotations": { "k8s.io/initial-events-end": "true" },
-                }),
-            );
-            send_line(
-                to,
-                &json!({
-                    "type": "BOOKMARK",
-                    "object": {
-                        "apiVersion": names.api_version,
-                        "kind": names.kind,
-                        "metadata": metadata,
-                    },
-                }),
-            )
-            .await?;
+        loop {
+            let delta = tokio::select! {
+                delta = next(source.as_mut()) => delta?,
+                () = &mut expiry => break,
+            };
+            self.send_changes(delta).await?;
         }
-        known.extend(now);
-        let Delta { replaced, mut objects } = watch.next().await.ok()?;
-        objects.retain(|object| selector.matches(object));
-        before = replaced.iter().filter_map(|uid| known.remove_entry(uid)).collect();
-        now = by_uid(objects);
+        if self.call.flag("allowWatchBookmarks") && Form::of(&self.call) != Form::Table {
+            self.send_bookmark(json!({})).await?;
+        }
+        Some(())
+    }
+
+    async fn send_changes(&mut self, delta: Delta) -> Option<()> {
+        let Delta { mut replaced, mut objects } = delta;
+        objects.retain(|object| self.selector.matches(object));
+        let present: BTreeSet<_> =
+            objects.iter().map(|object| meta(object, "uid").to_owned()).collect();
+        replaced.retain(|uid| !present.contains(uid));
+        // Deletions go first, because a new object may have the name of a deleted one.
+        for uid in replaced {
+            let Some(entry) = self.recorder.entry(&uid) else { continue };
+            let mut object =
+                self.objects.remove(&uid).unwrap_or_else(|| self.stub(&entry.metadata()));
+            object["metadata"]["resourceVersion"] = self.recorder.delete(&uid).into();
+            self.send("DELETED", object).await?;
+        }
+        for object in objects {
+            let uid = meta(&object, "uid").to_owned();
+            let event = match self.recorder.entry(&uid) {
+                None => Some("ADDED"),
+                Some(entry)
+                    if entry.version.as_deref() == Some(meta(&object, "resourceVersion")) =>
+                {
+                    None
+                }
+                Some(_) => Some("MODIFIED"),
+            };
+            if let Some(event) = event {
+                self.recorder.update(&object);
+                self.send(event, object.clone()).await?;
+            }
+            self.objects.insert(uid, object);
+        }
+        Some(())
+    }
+
+    async fn send_bookmark(&self, annotations: Value) -> Option<()> {
+        let version = self.recorder.bookmark();
+        let metadata = json!({ "resourceVersion": version, "annotations": annotations });
+        self.send("BOOKMARK", self.stub(&metadata)).await
+    }
+
+    async fn send(&self, event: &str, object: Value) -> Option<()> {
+        let line = json!({ "type": event, "object": view::object(&self.call, object) });
+        send_line(&self.to, &line).await
+    }
+
+    fn stub(&self, metadata: &Value) -> Value {
+        let names = self.call.route.kind.names;
+        json!({ "apiVersion": names.api_version, "kind": names.kind, "metadata": metadata })
+    }
+}
+
+async fn next(source: Option<&mut ObjectWatch>) -> Option<Delta> {
+    match source {
+        Some(source) => source.next().await.ok(),
+        None => std::future::pending().await,
     }
 }

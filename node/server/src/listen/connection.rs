@@ -25,6 +25,8 @@ pub(crate) enum Credential {
     Anonymous,
     Executor(starling_agent::frameworks::Executor),
     Token(String),
+    /// A service account token.
+    PodToken(String),
 }
 
 /// The handle through which a request reports its credential to the listener.
@@ -98,6 +100,9 @@ async fn supervise(
             Credential::None => opened.elapsed() >= grace,
             Credential::Anonymous | Credential::Executor(_) => false,
             Credential::Token(token) => matches!(service.authenticate(token).await, Ok(None)),
+            Credential::PodToken(token) => {
+                matches!(service.authenticate_pod(token).await, Ok(None))
+            }
         };
         if is_over && connection.credential() == credential {
             let mut socket = lock(&socket);

@@ -20,6 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use super::connection::{Connection, Stream};
 use crate::auth::certificate;
 use crate::auth::token::{Gate, authenticate};
+use crate::kubernetes::{self, Audience};
 
 /// Per listener.
 const CONNECTIONS_MAX: usize = 1024;
@@ -78,7 +79,7 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
             serve_https(service, listener, tls, crate::dashboard::files().fallback_service(api));
         }
         if let Some((listener, tls)) = bound.remove("kube").zip(tls) {
-            serve_https(service, listener, tls, crate::kubernetes::router(service));
+            serve_https(service, listener, tls, kubernetes::router(service, Audience::Users));
         }
         docker.into_iter().for_each(|it| crate::docker::serve(service, it, None));
         bound
@@ -96,6 +97,14 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
         }
     };
     Ok(TcpListeners { addresses, certificate, start: Box::new(start) })
+}
+
+/// Serves the Kubernetes API to this node's pods. `pem` holds the certificate and its key.
+pub(super) fn serve_pods(service: &Service, listener: TcpListener, pem: &str) {
+    match certificate::acceptor_from_pem(pem) {
+        Ok(tls) => serve_https(service, listener, tls, kubernetes::router(service, Audience::Pods)),
+        Err(error) => tracing::error!(%error, "cannot use the certificate of the API for pods"),
+    }
 }
 
 fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, router: Router) {

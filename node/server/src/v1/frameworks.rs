@@ -133,10 +133,6 @@ async fn delete_kubernetes(
     Extension(principal): Extension<Principal>,
     Path((plural, namespace, name)): Path<(String, String, String)>,
 ) -> Result<Json<Value>, ServiceError> {
-    let target = Target {
-        resource: resource(&principal, Role::Deployer, &plural)?,
-        namespace: &namespace,
-        name: &name,
-    };
+    let target = Target::new(resource(&principal, Role::Deployer, &plural)?, &namespace, &name);
     service.delete_kubernetes(&principal, target, false).await.map(|it| Json(it.0))
 }

@@ -78,6 +78,9 @@ pub(crate) struct Settings {
     /// Refuse tasks without a memory limit, and count limits against the quota
     #[arg(long, value_name = "BOOL")]
     require_memory_limit: Option<bool>,
+    /// Let containers of other namespaces connect to it, subject to NetworkPolicies
+    #[arg(long, value_name = "BOOL")]
+    open: Option<bool>,
 }
 
 /// `None` allows anything.
@@ -120,6 +123,7 @@ impl Settings {
             process_users: self.process_users.unwrap_or(base.process_users),
             registries: self.registries.map_or(base.registries, |given| given.0),
             require_memory_limit: self.require_memory_limit.unwrap_or(base.require_memory_limit),
+            open: self.open.unwrap_or(base.open),
         }
     }
 }
@@ -189,6 +193,7 @@ fn describe(policy: &Policy) -> Table {
         ("process-users", list(Some(join(&policy.process_users)))),
         ("registries", list(policy.registries.as_ref().map(join))),
         ("require-memory-limit", policy.require_memory_limit.to_string()),
+        ("open", policy.open.to_string()),
     ] {
         table.row([setting.to_owned(), value]);
     }

@@ -70,7 +70,7 @@ fn references(value: &Value, found: &mut BTreeSet<(Resource, String)>) {
                 Some((Resource::ConfigMap, &inner["name"]))
             }
             "secretRef" | "secretKeyRef" => Some((Resource::Secret, &inner["name"])),
-            "secret" => Some((Resource::Secret, &inner["secretName"])),
+            "secret" => Some((Resource::Secret, inner.get("secretName").unwrap_or(&inner["name"]))),
             _ => None,
         };
         found
@@ -93,7 +93,10 @@ fn portable(mut spec: Value) -> Value {
         "topologySpreadConstraints",
         "priorityClassName",
         "schedulerName",
+        "serviceAccount",
+        "serviceAccountName",
     ];
+    spec["automountServiceAccountToken"] = false.into();
     spec.as_object_mut()
         .into_iter()
         .for_each(|it| it.retain(|field, _| !placement.contains(&field.as_str())));

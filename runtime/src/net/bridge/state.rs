@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::BridgeError;
+use super::filter::BridgeFilter;
 use crate::container::Protocol;
 use crate::net::addresses::{Prefix6, Subnet};
-use crate::net::executor::{Hands, alias_task};
+use crate::net::executor::{Hands, StepError, alias_task};
 use crate::net::isolation::{self, Isolation};
 use crate::net::plan::{Names, Step};
 use crate::net::{nft, route};
@@ -40,6 +41,7 @@ pub(super) struct State {
     /// Whether any port has needed the rules of `isolation`.
     isolates: bool,
     pub(super) isolation_warning: Option<String>,
+    pub(super) filter: BridgeFilter,
 }
 
 impl State {
@@ -53,6 +55,7 @@ impl State {
             isolation,
             isolates: false,
             isolation_warning: None,
+            filter: BridgeFilter::default(),
         }
     }
 
@@ -75,14 +78,31 @@ impl State {
         });
     }
 
-    /// Writes those rules again if somebody removed them. True if so.
+    /// Writes the rules of network policies. `new` is a task that is about to be attached.
+    pub(super) fn write_filter(
+        &mut self,
+        names: &Names,
+        range: (Subnet, Option<Prefix6>),
+        new: Option<(&str, Ipv4Addr)>,
+    ) -> Result<(), StepError> {
+        let tasks = self.held.iter().map(|(task, held)| (task.as_str(), held.address)).chain(new);
+        self.filter.write(&mut self.hands.rules, names, range, tasks).map_err(|source| {
+            StepError::Kernel { step: "write the rules of network policies".to_owned(), source }
+        })
+    }
+
+    /// Writes both kinds of rules again if somebody removed them. True if so.
     pub(super) fn restore_isolation(
         &mut self,
         names: &Names,
         range: (Subnet, Option<Prefix6>),
     ) -> Result<bool, BridgeError> {
+        let is_damaged = self.filter.is_damaged(&mut self.hands.rules, names)?;
+        if is_damaged {
+            self.write_filter(names, range, None)?;
+        }
         if !self.isolates || self.isolation.is_whole(&mut self.hands.rules, names)? {
-            return Ok(false);
+            return Ok(is_damaged);
         }
         self.isolate(names, range, None);
         Ok(self.isolation_warning.is_none())

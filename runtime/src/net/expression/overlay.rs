@@ -1,24 +1,32 @@
-//! The expressions that only the overlay's rules use: set lookups, random choice and rejection.
+//! The expressions that only the overlay's rules use: sets, ranges, random choice and rejection.
 //!
 //! The numbers are those of `linux/netfilter/nf_tables.h`, which are kernel ABI.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 
 use netlink_packet_core::DefaultNla;
-use netlink_packet_netfilter::nftables::{Expressions, Lookup, MetaKey, Payload, Register};
+use netlink_packet_netfilter::nftables::{
+    Expressions, Lookup, MetaKey, Operator, Payload, Register,
+};
 
 use super::{
-    CT_STATE, DESTINATION_ADDRESS, DESTINATION_ADDRESS6, Must, NAT_DESTINATION, NETWORK_HEADER,
-    Rule, SOURCE_ADDRESS, SOURCE_ADDRESS6, other,
+    CT_DREG, CT_KEY, CT_STATE, DESTINATION_ADDRESS, DESTINATION_ADDRESS6, DESTINATION_PORT, Must,
+    NAT_DESTINATION, NETWORK_HEADER, NFPROTO_IPV4, NFPROTO_IPV6, Rule, SOURCE_ADDRESS,
+    SOURCE_ADDRESS6, TRANSPORT_HEADER, other,
 };
 use crate::container::Protocol;
 use crate::net::addresses::{Mac, Prefix6, Subnet};
 use crate::net::nft::Expressions as Finished;
+use crate::net::plan::Family;
 use crate::net::publish::number;
 
 const LINK_HEADER: u32 = 0;
 const ETHER_TYPE: u32 = 12;
 const CT_INVALID: u32 = 1;
+const CT_UNTRACKED: u32 = 1 << 6;
+const CT_DIRECTION: u32 = 1;
+const CT_ORIGINAL: u8 = 0;
 const NAT_SOURCE: u32 = 0;
 const LOOKUP_INVERTED: u32 = 1;
 
@@ -39,6 +47,7 @@ pub(in crate::net) enum Field {
     Source,
     Destination,
     Source6,
+    Destination6,
     ArpSender,
     /// The last four bytes of the source MAC, which repeat the IPv4 address; see [`Mac::of`].
     MacSource,
@@ -50,6 +59,7 @@ impl Field {
             Self::Source => (NETWORK_HEADER, SOURCE_ADDRESS, 4),
             Self::Destination => (NETWORK_HEADER, DESTINATION_ADDRESS, 4),
             Self::Source6 => (NETWORK_HEADER, SOURCE_ADDRESS6, 16),
+            Self::Destination6 => (NETWORK_HEADER, DESTINATION_ADDRESS6, 16),
             Self::ArpSender => (NETWORK_HEADER, 14, 4),
             Self::MacSource => (LINK_HEADER, 8, 4),
         };
@@ -59,6 +69,13 @@ impl Field {
             Payload::Offset(offset),
             Payload::Len(bytes),
         ])
+    }
+}
+
+pub(in crate::net) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
     }
 }
 
@@ -90,6 +107,40 @@ impl Rule {
 
     pub(in crate::net) fn invalid(self) -> Self {
         self.tracked(CT_STATE, CT_INVALID)
+    }
+
+    pub(in crate::net) fn untracked(self) -> Self {
+        self.tracked(CT_STATE, CT_UNTRACKED)
+    }
+
+    /// The packet comes from the side that opened the connection.
+    pub(in crate::net) fn original_direction(mut self) -> Self {
+        self.0.push(other("ct", &[(CT_DREG, 1), (CT_KEY, CT_DIRECTION)]));
+        self.compare(Must::Be, vec![CT_ORIGINAL])
+    }
+
+    pub(in crate::net) fn ip_version(self, family: Family) -> Self {
+        let version = if family == Family::V4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
+        self.load_meta(MetaKey::Nfproto).compare(Must::Be, vec![version as u8])
+    }
+
+    pub(in crate::net) fn ip_protocol(self, protocol: u8) -> Self {
+        self.load_meta(MetaKey::L4Proto).compare(Must::Be, vec![protocol])
+    }
+
+    pub(in crate::net) fn for_ports(self, first: u16, last: u16) -> Self {
+        self.load(TRANSPORT_HEADER, DESTINATION_PORT, 2)
+            .between(first.to_be_bytes().into(), last.to_be_bytes().into())
+    }
+
+    pub(in crate::net) fn in_range(mut self, field: Field, range: &RangeInclusive<IpAddr>) -> Self {
+        self.0.push(field.load(Register::Reg1));
+        self.between(octets(*range.start()), octets(*range.end()))
+    }
+
+    fn between(self, first: Vec<u8>, last: Vec<u8>) -> Self {
+        self.compare_by(Operator::GreatherThanEqual, first)
+            .compare_by(Operator::LessThanEqual, last)
     }
 
     pub(in crate::net) fn in_set(mut self, must: Must, field: Field, set: &str) -> Self {
@@ -139,8 +190,7 @@ impl Rule {
 
     /// Answers TCP with a reset.
     pub(in crate::net) fn reset(self) -> Finished {
-        let mut rule =
-            self.load_meta(MetaKey::L4Proto).compare(Must::Be, vec![number(Protocol::Tcp)]);
+        let mut rule = self.ip_protocol(number(Protocol::Tcp));
         rule.0.push(other("reject", &[(REJECT_TYPE, REJECT_RESET)]));
         rule.listed()
     }

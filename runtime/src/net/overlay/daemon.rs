@@ -2,7 +2,8 @@
 //!
 //! It reads its configuration from standard input. It closes standard output once it serves, or
 //! writes there why it cannot. Its main thread and all later ones are in the router namespace; two
-//! earlier threads stay in the host's, for DNS forwarding and for floating addresses.
+//! earlier threads stay in the host's, for DNS forwarding, the API relay and floating
+//! addresses.
 
 mod balancer;
 mod network;

@@ -6,10 +6,9 @@
 
 mod forwarder;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,16 +20,14 @@ use tokio::time::timeout;
 
 use self::forwarder::Forwarder;
 use super::names::{Names, Reply};
+use super::quota::Quota;
 use crate::container::Protocol;
 use crate::net::files::name_servers;
 
-const PORT: u16 = 53;
+pub(super) const PORT: u16 = 53;
 const UDP_BYTES: usize = 4096;
 const ACCEPT_PAUSE: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Forwarded queries and TCP connections of one client, and of all together.
-const OPEN_PER_CLIENT: usize = 128;
-const OPEN_MAX: usize = 1024;
 
 #[derive(Clone)]
 pub(super) struct Server {
@@ -38,28 +35,19 @@ pub(super) struct Server {
     /// A runtime whose threads are in the host's namespace.
     host: Handle,
     forwarder: Forwarder,
-    open: Arc<Mutex<BTreeMap<IpAddr, Weak<()>>>>,
+    /// Forwarded queries and TCP connections.
+    open: Quota,
 }
 
 impl Server {
     pub(super) fn new(names: watch::Receiver<Arc<Names>>, host: Handle) -> Self {
-        Self { names, host, forwarder: Forwarder::default(), open: Arc::default() }
+        Self { names, host, forwarder: Forwarder::default(), open: Quota::default() }
     }
 
     pub(super) async fn listen(&self, address: Ipv4Addr, work: &mut JoinSet<()>) -> io::Result<()> {
         work.spawn(self.clone().serve_udp(Arc::new(UdpSocket::bind((address, PORT)).await?)));
         work.spawn(self.clone().serve_tcp(TcpListener::bind((address, PORT)).await?));
         Ok(())
-    }
-
-    /// A token to hold while the work lasts; `None` if there is too much of it.
-    fn admit(&self, client: IpAddr) -> Option<Arc<()>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.retain(|_, it| it.strong_count() > 0);
-        let total: usize = open.values().map(Weak::strong_count).sum();
-        let token = open.get(&client).and_then(Weak::upgrade).unwrap_or_default();
-        open.insert(client, Arc::downgrade(&token));
-        (total < OPEN_MAX && Arc::strong_count(&token) <= OPEN_PER_CLIENT).then_some(token)
     }
 
     fn reply(&self, from: SocketAddr, query: &[u8], protocol: Protocol) -> Reply {
@@ -89,7 +77,7 @@ impl Server {
             match self.reply(from, &buffer[..length], Protocol::Udp) {
                 Reply::Answer(answer) => _ = socket.try_send_to(&answer, from),
                 Reply::Forward(servers, failure) => {
-                    let Some(token) = self.admit(from.ip()) else {
+                    let Some(token) = self.open.admit(from.ip()) else {
                         let _ = socket.try_send_to(&failure, from);
                         continue;
                     };
@@ -116,7 +104,9 @@ impl Server {
                 continue;
             };
             while work.try_join_next().is_some() {}
-            let (server, Some(token)) = (self.clone(), self.admit(from.ip())) else { continue };
+            let (server, Some(token)) = (self.clone(), self.open.admit(from.ip())) else {
+                continue;
+            };
             let serve = async move {
                 let mut stream = stream;
                 while let Ok(Ok(())) =

@@ -6,11 +6,14 @@
 //! | `db-2`, `db.2`, a `--hostname` | the address of that replica |
 //! | `tasks.db` | the addresses in the pool |
 //! | `_5432._tcp.db` | an SRV record for each replica in the pool |
+//! | `db-0.db` | the pod with that host name behind a Kubernetes Service |
+//! | `kubernetes.default` | the address of the API relay |
 //!
 //! Each may be followed by `.NAMESPACE`, and then by `.svc` or `.svc.cluster.local`. As under
 //! Docker, it may instead be followed by `.NETWORK`.
 //!
-//! Invariant: a container learns nothing of services that share no network with it.
+//! Invariant: a container learns nothing of services that share no network with it, unless a
+//! policy or their namespace opens them to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,14 +23,15 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use super::DOMAIN;
-use super::plan::{Plan, Replica, Service};
+use super::plan::{Plan, Readiness, Replica, Service};
 use super::pools::{Pools, Unreachable};
+use super::{DOMAIN, GATEWAY};
 use crate::container::Protocol;
 use crate::net::Subnet;
 
 /// In seconds. A replica's address ends with the replica, so clients should soon ask again.
 const TTL: u32 = 5;
+const API_NAME: &str = "kubernetes.default";
 const RECORDS_MAX: usize = 512;
 /// The largest reply over UDP to a client with EDNS; it is never fragmented.
 const UDP_BYTES_MAX: u16 = 1232;
@@ -46,6 +50,8 @@ pub enum Reply {
 pub struct Names {
     range: Subnet,
     host: Ipv4Addr,
+    /// The router's address, as the host's processes reach it.
+    node: Ipv4Addr,
     plan: Arc<Plan>,
     pools: Arc<Pools>,
     unreachable: Unreachable,
@@ -116,11 +122,31 @@ impl Names {
             }
         }
         let unreachable = Unreachable::default();
-        Self { range, host, plan, pools, unreachable, services, hostnames, addresses }
+        Self {
+            range,
+            host,
+            node: GATEWAY,
+            plan,
+            pools,
+            unreachable,
+            services,
+            hostnames,
+            addresses,
+        }
     }
 
-    pub(super) fn without(self, unreachable: Unreachable) -> Self {
-        Self { unreachable, ..self }
+    pub(super) fn on_node(self, node: Ipv4Addr, unreachable: Unreachable) -> Self {
+        Self { node, unreachable, ..self }
+    }
+
+    /// Whether the name has the service's namespace, and the service is open to the client.
+    fn is_opened(&self, client: Client<'_>, service: &Service, namespace: Option<&str>) -> bool {
+        namespace == Some(service.namespace.as_str())
+            && matches!(client, Client::Task(own) if self.plan.filter.opens(service, own))
+    }
+
+    fn finds(&self, client: Client<'_>, service: &Service, namespace: Option<&str>) -> bool {
+        client.finds(service, namespace) || self.is_opened(client, service, namespace)
     }
 
     fn is_live(&self, replica: Ipv4Addr) -> bool {
@@ -205,11 +231,15 @@ impl Names {
         if let Some(address) = reversed(name) {
             let (service, replica) = self.replica(*self.addresses.get(&address)?);
             let target = full_name(service, replica)
-                .filter(|_| client.finds(service, Some(&service.namespace)));
+                .filter(|_| self.finds(client, service, Some(&service.namespace)));
             return target.map(|it| vec![RData::PTR(PTR(it))]);
         }
         let qualified =
             [&format!(".{DOMAIN}"), ".svc"].into_iter().find_map(|it| name.strip_suffix(it));
+        if self.plan.api_port.is_some() && qualified.unwrap_or(name) == API_NAME {
+            let address = if matches!(client, Client::Host) { self.node } else { GATEWAY };
+            return Some(vec![RData::A(A(address))]);
+        }
         let short = || self.find(client, name, None, query);
         let in_namespace = || {
             let (name, namespace) = qualified.unwrap_or(name).rsplit_once('.')?;
@@ -241,19 +271,26 @@ impl Names {
         let named = |name: &str| {
             let all =
                 self.services.get(name).into_iter().flatten().map(|at| &*self.plan.services[*at]);
-            let mut found: Vec<_> = all.filter(|it| client.finds(it, namespace)).collect();
+            let mut found: Vec<_> =
+                all.filter(|service| self.finds(client, service, namespace)).collect();
             if found.iter().any(|it| it.selection.is_some()) {
                 found.retain(|it| it.selection.is_some());
             }
             // Projects behind one proxy may each have a `db`. The client's own shares more networks.
-            let most = found.iter().map(|service| client.shared_networks(service, name)).max()?;
-            found.retain(|service| client.shared_networks(service, name) == most);
+            let shared = |service: &Service| match client.shared_networks(service, name) {
+                0 if !service.alias_networks.contains_key(name) => {
+                    usize::from(self.is_opened(client, service, namespace))
+                }
+                count => count,
+            };
+            let most = found.iter().copied().map(shared).max()?;
+            found.retain(|service| shared(service) == most);
             (most > 0).then_some(found)
         };
         let a = |address: Ipv4Addr| RData::A(A(address));
         if let Some(services) = named(name) {
             if query.query_type == RecordType::SRV {
-                return Some(self.srv(&services, |it| it.ports.iter().map(|it| it.1).collect()));
+                return Some(self.srv(&services, |service| srv_ports(service, None)));
             }
             // A program may bind to its own name, or check its health through it.
             let address = |service: &Service| {
@@ -271,7 +308,7 @@ impl Names {
             return Some(services.into_iter().flat_map(address).map(a).collect());
         }
         let hosts = self.hostnames.get(name).into_iter().flatten().map(|it| self.replica(*it));
-        let hosts = hosts.filter(|(service, _)| client.finds(service, namespace));
+        let hosts = hosts.filter(|(service, _)| self.finds(client, service, namespace));
         let mut hosts = hosts.map(|(_, replica)| replica).peekable();
         if hosts.peek().is_some() {
             let live = hosts.filter(|replica| self.is_live(replica.address));
@@ -288,13 +325,23 @@ impl Names {
             name.splitn(3, '.').collect::<Vec<_>>()[..]
         {
             let protocol = if protocol == "_tcp" { Protocol::Tcp } else { Protocol::Udp };
-            let number = port.strip_prefix('_')?.parse().ok();
-            let declared = |it: &Service| {
-                it.ports.iter().filter(|it| it.0 == protocol).map(|it| it.1).collect()
+            let port = port.strip_prefix('_')?;
+            let ports = |service: &Service| match port.parse::<u16>() {
+                Ok(number) => vec![number],
+                Err(_) => srv_ports(service, Some((port, protocol))),
             };
-            return Some(
-                self.srv(&named(rest)?, |it| number.map_or_else(|| declared(it), |it| vec![it])),
-            );
+            return Some(self.srv(&named(rest)?, ports));
+        }
+        let (hostname, subdomain) = name.split_once('.')?;
+        let pods: Vec<_> = (named(subdomain).into_iter().flatten())
+            .filter(|service| service.selection.is_some())
+            .flat_map(|service| &service.replicas)
+            .filter(|pod| pod.hostname.as_deref() == Some(hostname))
+            .filter(|pod| pod.readiness != Readiness::No && self.is_live(pod.address))
+            .map(|pod| a(pod.address))
+            .collect();
+        if !pods.is_empty() {
+            return Some(pods);
         }
         let (name, index) = name.rsplit_once('.')?;
         let (index, services) = (index.parse::<u32>().ok()?, named(name)?);
@@ -308,7 +355,13 @@ impl Names {
         for service in services {
             let pool = self.pool(service);
             let replicas = service.replicas.iter().filter(|it| pool.contains(&it.address));
-            for target in replicas.filter_map(|it| full_name(service, it)) {
+            let targets: Vec<_> = match &service.selection {
+                Some(selection) if !selection.is_headless => {
+                    qualify(&service.name, service).into_iter().collect()
+                }
+                _ => replicas.filter_map(|replica| full_name(service, replica)).collect(),
+            };
+            for target in targets {
                 let record = |port| RData::SRV(SRV::new(0, 1, port, target.clone()));
                 all.extend(ports(service).into_iter().map(record));
             }
@@ -323,8 +376,29 @@ fn replica_name(service: &Service, replica: &Replica) -> String {
 }
 
 fn full_name(service: &Service, replica: &Replica) -> Option<Name> {
-    Name::from_ascii(format!("{}.{}.{DOMAIN}.", replica_name(service, replica), service.namespace))
-        .ok()
+    let name = match service.selection {
+        Some(_) => format!("{}.{}", replica.hostname.as_ref()?, service.name),
+        None => replica_name(service, replica),
+    };
+    qualify(&name, service)
+}
+
+fn qualify(name: &str, service: &Service) -> Option<Name> {
+    Name::from_ascii(format!("{name}.{}.{DOMAIN}.", service.namespace)).ok()
+}
+
+/// The ports with this name and protocol, or all. A job's ports match any name.
+fn srv_ports(service: &Service, wanted: Option<(&str, Protocol)>) -> Vec<u16> {
+    let has_protocol = |own: Protocol| wanted.is_none_or(|(_, protocol)| protocol == own);
+    let Some(selection) = &service.selection else {
+        let ports = service.ports.iter().filter(|(protocol, _)| has_protocol(*protocol));
+        return ports.map(|(_, port)| *port).collect();
+    };
+    (selection.ports.iter())
+        .filter(|port| has_protocol(port.protocol))
+        .filter(|port| wanted.is_none_or(|(name, _)| port.name.as_deref() == Some(name)))
+        .map(|port| if selection.is_headless { port.target } else { port.port })
+        .collect()
 }
 
 /// The address that a reverse name stands for.
@@ -346,77 +420,4 @@ fn encode(mut response: Message, limit: u16) -> Vec<u8> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Instant;
-
-    use super::*;
-    use crate::net::overlay::Readiness::{No, Yes};
-    use crate::net::overlay::pools::Starts;
-    use crate::net::overlay::pools::tests::service;
-
-    const HOST: &str = "10.81.0.1";
-    const WEB: &str = "10.64.4.1";
-    const DB: &str = "10.64.4.2";
-    const STRANGER: &str = "10.64.4.3";
-
-    /// The answers, or the response code, or `forward`.
-    fn ask(from: &str, name: &str, kind: RecordType) -> String {
-        let mut db = service(2, "my_db", "shop/default", &[Yes]);
-        db.aliases.insert("Postgres.internal".to_owned());
-        let services = vec![
-            service(1, "web", "shop/default", &[Yes, No, Yes]),
-            db,
-            service(3, "web", "default/default", &[Yes]),
-        ];
-        let plan =
-            Plan { services: services.into_iter().map(Arc::new).collect(), ..Plan::default() };
-        let pools = Starts::default().pools(Instant::now(), &plan, &[]);
-        let range = Subnet::around(Ipv4Addr::new(10, 64, 0, 0), 12);
-        let names = Names::new(range, HOST.parse().expect("valid"), plan.into(), pools.into());
-        let mut request = Message::query();
-        request.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
-        let bytes = request.to_vec().expect("encoded");
-        match names.reply(from.parse().expect("valid"), &bytes, Protocol::Udp) {
-            Reply::Answer(bytes) => {
-                let it = Message::from_vec(&bytes).expect("a message");
-                let all: Vec<_> = it.answers.iter().map(|it| it.data.to_string()).collect();
-                if all.is_empty() {
-                    format!("{:?}", it.metadata.response_code)
-                } else {
-                    all.join(",")
-                }
-            }
-            Reply::Forward(..) => "forward".to_owned(),
-            Reply::Ignore => "ignore".to_owned(),
-        }
-    }
-
-    #[test]
-    fn each_client_resolves_the_services_of_its_networks() {
-        use RecordType::{A, AAAA, PTR, SRV};
-        for (from, name, kind, expected) in [
-            (DB, "web", A, "10.76.0.1"),
-            (DB, "WEB.shop.", A, "10.76.0.1"),
-            (DB, "web.shop.svc.cluster.local", A, "10.76.0.1"),
-            (DB, "web.svc.cluster.local", A, "10.76.0.1"),
-            (DB, "nas.svc.cluster.local", A, "NXDomain"),
-            (DB, "web", AAAA, "NoError"),
-            (DB, "tasks.web", A, "10.64.4.1,10.64.12.1"),
-            (DB, "web.2", A, "10.64.8.1"),
-            (DB, "web-2.shop", A, "10.64.8.1"),
-            (DB, "my_db", A, DB),
-            (WEB, "postgres.internal", A, "10.76.0.2"),
-            (WEB, "_5432._tcp.my_db", SRV, "0 1 5432 my-db-1.shop.svc.cluster.local."),
-            (WEB, "2.4.64.10.in-addr.arpa", PTR, "my-db-1.shop.svc.cluster.local."),
-            (WEB, "example.com", A, "forward"),
-            (WEB, "web.default.svc.cluster.local", A, "NXDomain"),
-            (STRANGER, "web", A, STRANGER),
-            (STRANGER, "my_db.shop", A, "forward"),
-            (STRANGER, "2.4.64.10.in-addr.arpa", PTR, "NXDomain"),
-            (HOST, "web", A, "10.76.0.3"),
-            (HOST, "web.shop", A, "10.76.0.1"),
-        ] {
-            assert_eq!(ask(from, name, kind), expected, "{from} asks for {name}");
-        }
-    }
-}
+mod tests;

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::filter::Filter;
 use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 6;
+const PROTOCOL: u32 = 7;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +77,9 @@ pub struct Plan {
     pub plain_ports: BTreeSet<(Protocol, u16)>,
     pub floating: Vec<Floating>,
     pub is_metered: bool,
+    pub filter: Filter,
+    /// The port of the host's 127.0.0.1 at which the agent serves the Kubernetes API.
+    pub api_port: Option<u16>,
 }
 
 /// An address that one node of its LAN holds.
@@ -149,8 +153,17 @@ pub struct Service {
 pub struct Selection {
     /// Whether its name resolves to the replicas rather than to its address.
     pub is_headless: bool,
-    /// The ports of its address that lead to other ports of the replicas.
-    pub ports: Vec<Publish>,
+    pub ports: Vec<ServicePort>,
+}
+
+/// A port of a service's address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServicePort {
+    pub name: Option<String>,
+    pub protocol: Protocol,
+    pub port: u16,
+    /// The port of the replicas that it leads to.
+    pub target: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +181,13 @@ pub struct Replica {
     pub fixed: Vec<FixedRange>,
     /// Whether this node's ingress ports lead straight to it, so that it sees its clients' addresses.
     pub is_direct: bool,
+}
+
+impl Replica {
+    /// Only such a container can reach what another namespace has opened.
+    pub(super) fn is_on_default_network(&self) -> bool {
+        self.networks.iter().any(|network| network.ends_with("/default"))
+    }
 }
 
 /// A subnet in which the containers of one node and network reach each other at fixed addresses.
@@ -204,6 +224,8 @@ pub struct Ingress {
 pub struct HttpRoute {
     pub host: String,
     pub path: String,
+    /// Otherwise the path is a prefix.
+    pub is_exact: bool,
     /// The virtual address of its service.
     pub service: Ipv4Addr,
     pub port: u16,

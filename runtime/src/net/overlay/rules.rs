@@ -1,4 +1,4 @@
-//! The packet rules of the router namespace: load balancing and isolation. Pure.
+//! The packet rules of the router namespace: load balancing, isolation and policies. Pure.
 //!
 //! A connection is checked on the node where it starts, which knows its source for certain: strict
 //! reverse path filtering drops any packet whose source is not its interface's own. The other node
@@ -6,26 +6,38 @@
 
 use std::net::Ipv4Addr;
 
-use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, PostRouting, PreRouting};
+use netlink_packet_netfilter::nftables::InetHookNumber::{
+    Forward, LocalIn, LocalOut, PostRouting, PreRouting,
+};
 
+use super::filter::chains::{Check, Direction, Site};
 use super::plan::{Config, Plan};
 use super::pools::Pools;
 use super::router::{TUNNEL, UPLINK};
+use super::{GATEWAY, api_relay, dns};
+use crate::container::Protocol;
 use crate::net::Subnet;
 use crate::net::expression::{Field, Must, Rule};
 use crate::net::nft::{DSTNAT, Expressions, FILTER, RAW, SRCNAT};
+use crate::net::publish::number;
 use crate::net::ruleset::{IPV4, Ruleset, concatenation};
 
 /// The addresses of all tasks.
 const TASKS: &str = "tasks";
 /// Each local task's address, twice.
 const HAIRPINS: &str = "hairpins";
+/// The tasks that other namespaces may reach, subject to policies.
+const OPEN: &str = "open";
+/// The tasks that may reach those.
+const VISITORS: &str = "visitors";
 
 /// `host` is the host's address on the uplink.
 pub(super) fn of(config: &Config, plan: &Plan, host: Ipv4Addr, pools: &Pools) -> Ruleset {
     let mut all = Ruleset::default();
     balance(&mut all, config, plan, pools);
     isolate(&mut all, config, plan, host);
+    restrict_ingress(&mut all, config, plan, host);
+    restrict_egress(&mut all, config, plan);
     all
 }
 
@@ -44,10 +56,11 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
         let pool = pools.get(&service.address).map_or(&[][..], Vec::as_slice);
         let chain = format!("service-{}", service.address);
         let mut rules = Vec::new();
-        for port in service.selection.iter().flat_map(|it| &it.ports) {
-            let mapped = format!("{chain}-{}-{}", port.protocol, port.host_port);
-            all.chain(&mapped, None, choices(pool, Some(port.port)));
-            rules.push(any().for_port(port.protocol, port.host_port).jump(&mapped));
+        let declared = service.selection.iter().flat_map(|selection| &selection.ports);
+        for port in declared.filter(|port| port.port != port.target) {
+            let mapped = format!("{chain}-{}-{}", port.protocol, port.port);
+            all.chain(&mapped, None, choices(pool, Some(port.target)));
+            rules.push(any().for_port(port.protocol, port.port).jump(&mapped));
         }
         rules.extend(choices(pool, None));
         all.chain(&chain, None, rules);
@@ -60,10 +73,18 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
     }
     all.chain("services", None, services);
     all.chain("ingress", None, ports);
-    let prerouting = vec![
+    let mut prerouting = vec![
         any().for_subnet(Must::Be, config.range).jump("services"),
         any().came_by(Must::Be, UPLINK).for_subnet(Must::NotBe, config.range).jump("ingress"),
     ];
+    if plan.api_port.is_some() {
+        prerouting.extend([GATEWAY, config.node_address()].map(|address| {
+            any()
+                .for_address(Must::Be, address.into())
+                .for_port(Protocol::Tcp, api_relay::PUBLIC_PORT)
+                .dnat(GATEWAY, Some(api_relay::LISTEN_PORT))
+        }));
+    }
     all.chain("prerouting", Some(("nat", PreRouting, DSTNAT)), prerouting);
 
     let replicas = plan.services.iter().flat_map(|it| &it.replicas);
@@ -105,7 +126,8 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
             .in_set(Must::Be, Field::Destination, set)
             .accept()
     };
-    all.chain("networks", None, networks.values().map(shares).collect());
+    let opened = open_namespaces(all, plan);
+    all.chain("networks", None, networks.values().map(shares).chain(opened).collect());
     all.chain("refuse", None, vec![any().reset(), any().reject()]);
     let forward = vec![
         any().known().accept(),
@@ -118,4 +140,75 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
         any().jump("refuse"),
     ];
     all.chain("forward", Some(("filter", Forward, FILTER)), forward);
+}
+
+/// The rule for connections across namespaces. For an isolated pod, [`restrict_ingress`] decides.
+fn open_namespaces(all: &mut Ruleset, plan: &Plan) -> Option<Expressions> {
+    let (networks, isolated) = (&plan.filter.open_networks, &plan.filter.ingress.isolated);
+    if networks.is_empty() && isolated.is_empty() {
+        return None;
+    }
+    let replicas = || plan.services.iter().flat_map(|service| &service.replicas);
+    let open = replicas().filter(|replica| {
+        isolated.contains(&replica.address) || !networks.is_disjoint(&replica.networks)
+    });
+    all.set(OPEN, IPV4, 4).extend(open.map(|replica| replica.address.octets().to_vec()));
+    let visitors = replicas().filter(|replica| replica.is_on_default_network());
+    all.set(VISITORS, IPV4, 4).extend(visitors.map(|replica| replica.address.octets().to_vec()));
+    let visitor = Rule::default().in_set(Must::Be, Field::Source, VISITORS);
+    Some(visitor.in_set(Must::Be, Field::Destination, OPEN).accept())
+}
+
+/// The forwarded packets that policies leave to [`isolate`].
+fn exempt() -> Vec<Expressions> {
+    let any = Rule::default;
+    vec![any().known().accept(), any().invalid().accept(), any().pair_in(HAIRPINS).accept()]
+}
+
+/// Ingress ports and the proxy are checked on the node of entry, which sees the true source.
+fn restrict_ingress(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
+    if plan.filter.ingress.isolated.is_empty() {
+        return;
+    }
+    let (any, site) = (Rule::default, Site::Router { proxy: config.node_address() });
+    let from = |interface| any().came_by(Must::Be, interface);
+    let check = Check::add(all, &plan.filter.ingress, Direction::Ingress, site);
+    let outbound = from(UPLINK).leaves_by(Must::Be, TUNNEL);
+    let own_host = from(UPLINK).source_subnet(Must::Be, Subnet::around(host, 32));
+    let mut forward = exempt();
+    forward.extend([
+        from(TUNNEL).leaves_by(Must::Be, TUNNEL).accept(),
+        from(TUNNEL).in_set(Must::NotBe, Field::Source, TASKS).accept(),
+        // The destination may be an isolated pod that this node has not heard of yet.
+        outbound.in_set(Must::NotBe, Field::Destination, TASKS).drop(),
+        // A container that connects to an ingress port also has the host's address.
+        check.when(any().redirected()),
+        own_host.for_subnet(Must::Be, config.block).accept(),
+        check.when(any()),
+    ]);
+    all.chain("policy-ingress", Some(("filter", Forward, FILTER - 1)), forward);
+    // The proxy reuses its connections, so each of its packets is checked.
+    let proxy = check.when(any().ip_protocol(number(Protocol::Tcp)).original_direction());
+    all.chain("policy-output", Some(("filter", LocalOut, FILTER)), vec![proxy]);
+}
+
+fn restrict_egress(all: &mut Ruleset, config: &Config, plan: &Plan) {
+    if plan.filter.egress.isolated.is_empty() {
+        return;
+    }
+    let (any, site) = (Rule::default, Site::Router { proxy: config.node_address() });
+    let check = Check::add(all, &plan.filter.egress, Direction::Egress, site);
+    let mut forward = exempt();
+    forward.push(check.when(any()));
+    all.chain("policy-egress", Some(("filter", Forward, FILTER - 2)), forward);
+    // Without this chain, a pod could reach other pods through the proxy.
+    let input = vec![
+        any().known().accept(),
+        any().for_port(Protocol::Udp, dns::PORT).accept(),
+        any().for_port(Protocol::Tcp, dns::PORT).accept(),
+        any().for_port(Protocol::Tcp, api_relay::LISTEN_PORT).accept(),
+        any().invalid().drop(),
+        check.when(any()),
+    ];
+    all.chain("policy-input", Some(("filter", LocalIn, FILTER)), input);
 }

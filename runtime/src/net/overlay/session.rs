@@ -200,6 +200,13 @@ impl Session {
             Request::Status
         };
         let mut status = self.daemon.ask(&request)?;
+        if let Err(error) = bridge.set_filter(&plan.filter) {
+            status.warnings.push(format!(
+                "NetworkPolicies do not cover outbound connections and host ports: {}; fix: \
+                 modprobe nf_tables, with CONFIG_NF_TABLES_INET",
+                chain(&error)
+            ));
+        }
         let before = self.published();
         let task_at = |address| {
             let (task, _) = self

@@ -138,6 +138,7 @@ fn entries(number: u64) -> io::Result<Vec<Entry>> {
     let spec = JobSpec::of_task(format!("batch-{number}"), JobKind::Batch, WANTED, task);
     let (hash, blob) = spec.to_blob().map_err(io::Error::other)?;
     let outcome = |index| Outcome {
+        containers: Vec::new(),
         slot: SlotId { job: job(number), group: GroupName::main(), index },
         generation: Generation { counter: 1, spec: hash },
         epoch: Epoch { counter: 1, tender: number },
@@ -166,6 +167,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),

@@ -6,8 +6,9 @@ use gossip_core::moment::WallTime;
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 use starling_api::file::{self, compose};
+use starling_api::frameworks::kubernetes::machinery::managed::{self, Manager};
 use starling_api::frameworks::kubernetes::selector::Selector;
-use starling_api::frameworks::kubernetes::{self, Resource, admission, workloads};
+use starling_api::frameworks::kubernetes::{self, Resource, admission, machinery, workloads};
 use starling_api::frameworks::mesos::calls;
 use starling_api::frameworks::{Subscribed, zookeeper};
 use starling_api::types::Complaint;
@@ -17,7 +18,7 @@ use crate::fuzz::{Fate, Input, Kind};
 
 const SUBSCRIBE: &str =
     r#"{"type":"SUBSCRIBE","subscribe":{"framework_info":{"user":"u","name":"n"}}}"#;
-const TEXTS: [(Kind, &str); 9] = [
+const TEXTS: [(Kind, &str); 11] = [
     (
         Kind::Compose,
         "name: p\nx-a: &a {restart: always}\nservices:\n  web:\n    <<: *a\n    image: \
@@ -42,7 +43,14 @@ const TEXTS: [(Kind, &str); 9] = [
     ),
     (
         Kind::Patch,
-        r#"{"$setElementOrder/env":[{"name":"b"}],"env":[{"name":"a","$patch":"delete"},{"name":"b"}],"x":null}"#,
+        r#"{"spec":{"$setElementOrder/ports":[{"port":82}],"selector":null,
+        "ports":[{"port":80,"$patch":"delete"},{"port":82}]}}"#,
+    ),
+    (Kind::Patch, r#"[{"op":"move","from":"/spec/ports/0","path":"/spec/ports/-"}]"#),
+    (
+        Kind::Apply,
+        r#"{"apiVersion":"v1","kind":"Service","metadata":{"name":"a","labels":{"a":"b"}},
+        "spec":{"selector":{"c":"d"},"ports":[{"port":82},{"port":80,"name":"b"}]}}"#,
     ),
     (Kind::Selector, "a=1,b!=2,c in (3, 4),!d"),
     (Kind::MesosCall, SUBSCRIBE),
@@ -63,7 +71,14 @@ const TEXTS: [(Kind, &str); 9] = [
 pub(super) fn seeds() -> Vec<Input> {
     let protobuf = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09Namespace\x12\x05\x0a\x03\x0a\x01a";
     let texts = TEXTS.into_iter().map(|(kind, text)| Input { kind, bytes: text.into() });
-    texts.chain([Input { kind: Kind::Protobuf, bytes: protobuf.into() }]).collect()
+    // A ping, and two bytes for the first stream.
+    let frames = b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x01\0\0\0\x01\0\0\0\x02hi";
+    texts
+        .chain([
+            Input { kind: Kind::Protobuf, bytes: protobuf.into() },
+            Input { kind: Kind::Spdy, bytes: frames.into() },
+        ])
+        .collect()
 }
 
 fn fate(is_taken: bool) -> Result<Fate, String> {
@@ -109,7 +124,7 @@ pub(crate) fn compose(text: &str) -> Result<Fate, String> {
 fn object(sent: &Value) -> Result<Fate, String> {
     let Some(resource) = Resource::of_object(sent) else { return Ok(Fate::Refused) };
     let admit = |sent, old| {
-        admission::admit(resource, "default", sent, old, (WallTime(0), 1)).map(|it| it.object)
+        admission::admit(resource, "default", sent, old, None, (WallTime(0), 1)).map(|it| it.object)
     };
     let Ok(stored) = admit(sent, None) else { return Ok(Fate::Refused) };
     ensure(
@@ -126,22 +141,58 @@ pub(crate) fn manifest(text: &str) -> Result<Fate, String> {
 }
 
 pub(crate) fn protobuf(bytes: &[u8]) -> Result<Fate, String> {
-    kubernetes::protobuf::decode(bytes).map_or(Ok(Fate::Refused), |it| object(&it))
+    machinery::protobuf::decode(bytes).map_or(Ok(Fate::Refused), |decoded| object(&decoded))
+}
+
+fn service() -> Value {
+    let spec = json!({ "selector": { "a": "b" }, "ports": [{ "port": 80 }, { "port": 81 }] });
+    let metadata = json!({ "name": "a", "labels": { "untouched-label": "1" } });
+    json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec })
 }
 
 pub(crate) fn patch(bytes: &[u8]) -> Result<Fate, String> {
-    let old = json!({ "env": [{ "name": "a" }, { "name": "c" }], "x": 1, "untouched field": 2 });
-    let Some(Ok(new)) =
-        kubernetes::patch::apply("application/strategic-merge-patch+json", &old, bytes)
-    else {
-        return Ok(Fate::Refused);
+    let Ok(sent) = serde_json::from_slice::<Value>(bytes) else { return Ok(Fate::Refused) };
+    let may_change = sent.is_array()
+        || ["$retainKeys", "$patch", "metadata"].iter().any(|name| sent.get(name).is_some());
+    let (old, mut is_taken) = (service(), false);
+    for format in ["json", "merge", "strategic-merge"] {
+        let content_type = format!("application/{format}-patch+json");
+        if let Some(Ok(new)) =
+            machinery::patch::apply(Resource::Service, &content_type, &old, bytes)
+        {
+            let is_kept = new["metadata"] == old["metadata"];
+            ensure(may_change || is_kept, "a patch changes a field that it does not name")?;
+            is_taken = true;
+        }
+    }
+    fate(is_taken)
+}
+
+pub(crate) fn apply(bytes: &[u8]) -> Result<Fate, String> {
+    let Ok(config) = serde_json::from_slice::<Value>(bytes) else { return Ok(Fate::Refused) };
+    let manager = Manager { name: "fuzz".to_owned(), subresource: None };
+    let force = |live: &Value, config: &Value| {
+        managed::apply(
+            Resource::Service,
+            Some(live),
+            config,
+            &manager,
+            true,
+            "2026-01-01T00:00:00Z",
+        )
     };
-    let may_drop = ["$retainKeys", "$patch"].iter().any(|it| {
-        serde_json::from_slice::<Value>(bytes)
-            .is_ok_and(|patch| !patch.is_object() || patch.get(it).is_some())
-    });
-    ensure(may_drop || new["untouched field"] == 2, "a patch drops a field that it does not name")
-        .map(|()| Fate::Taken)
+    let Ok(applied) = force(&service(), &config) else { return Ok(Fate::Refused) };
+    let withdrawn = force(&applied, &json!({ "apiVersion": "v1", "kind": "Service" }))
+        .map_err(|error| format!("an empty configuration is refused: {error:?}"))?;
+    let is_kept = withdrawn["metadata"]["labels"]["untouched-label"] == "1";
+    ensure(is_kept, "an apply removes a field of another manager").map(|()| Fate::Taken)
+}
+
+pub(crate) fn spdy(bytes: &[u8]) -> Result<Fate, String> {
+    let [whole, pieces] =
+        [bytes.len(), 3].map(|size| kubernetes::spdy::decode_all(bytes, size).ok());
+    ensure(whole == pieces, "the frames depend on how their bytes arrive")?;
+    fate(whole.is_some())
 }
 
 pub(crate) fn selector(text: &str) -> Result<Fate, String> {

@@ -67,6 +67,9 @@ pub struct Route {
     pub host: String,
     /// Starts with a slash.
     pub path: String,
+    /// Whether only this very path matches. Only an Ingress sets it, so no job stores it.
+    #[serde(skip)]
+    pub is_exact: bool,
     pub port: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
@@ -210,6 +213,7 @@ impl FromStr for Route {
         let route = Self {
             host: host.to_ascii_lowercase(),
             path: format!("/{}", path.trim_end_matches('/')),
+            is_exact: false,
             port: port.parse().ok().ok_or_else(usage)?,
             tls,
         };

@@ -24,6 +24,9 @@ pub enum BadSpec {
     /// A reference to a secret or config.
     #[error("secrets and configs: {0}")]
     ObjectRef(String),
+    /// The part of a task that only a pod has is invalid.
+    #[error("{0}")]
+    Pod(String),
     /// The job's or a group's name.
     #[error(transparent)]
     Name(#[from] BadName),

@@ -72,6 +72,7 @@ impl GroupSpec {
         let (id, NodeCard { name, labels, .. }) = (*node, card);
         let place = LazyCell::new(|| Place { id, name: name.clone(), labels: labels.clone() });
         self.constraints.iter().all(|it| it.may_fit(&place))
+            && self.pod().is_none_or(|pod| pod.affinity.allows(name, labels, None))
     }
 
     /// Whether a copy of the one is as good as one of the other: the same tasks, allowed in the same places.
@@ -92,6 +93,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.tasks.iter().any(|task| task.pod.is_some()) => super::POD_VERSION,
             _ if self.mounts().any(|mount| matches!(mount, MountSpec::Share { .. })) => {
                 SHARE_VERSION
             }

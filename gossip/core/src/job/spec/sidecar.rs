@@ -39,7 +39,7 @@ impl GroupSpec {
 
     /// The tasks that run to completion, in order, before each start of the main task.
     pub fn init_tasks(&self) -> impl Iterator<Item = &TaskSpec> {
-        self.tasks.iter().skip(1).filter(|it| runs_first(it))
+        self.tasks.iter().skip(1).filter(|it| runs_first(it) && !it.has_sandbox())
     }
 
     /// How long a copy may take to end, in milliseconds: its sidecars are told after its first task.
@@ -83,6 +83,9 @@ fn flaw(task: &TaskSpec, main: &TaskSpec) -> Option<&'static str> {
         }
         _ if task.health.is_some() || task.readiness.is_some() => {
             "only the main task can have a check, which can reach the sidecar at localhost"
+        }
+        _ if task.has_sandbox() != main.has_sandbox() => {
+            "all containers of a pod share its sandbox"
         }
         _ if task.restart.is_some() => "a sidecar always restarts; remove its restart policy",
         _ => return None,

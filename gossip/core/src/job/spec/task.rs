@@ -84,6 +84,9 @@ pub struct TaskSpec {
     /// A shell command that runs in the task before a backup of its data. It is stored in `extension`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_command: Option<String>,
+    /// Set if it is a container of a Kubernetes pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Box<crate::pod::PodTask>>,
     // The next two stay last and in this order: see `extension`.
     /// Whether a client reads all of its output. The task then blocks when that client is slow.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -155,6 +158,7 @@ impl TaskSpec {
             log: None,
             object_refs: Vec::new(),
             backup_command: None,
+            pod: None,
             attached: false,
             has_image_volumes: false,
             framework: None,
@@ -291,6 +295,7 @@ impl TaskSpec {
             return Err(BadSpec::OpenPorts);
         }
         object_ref::check_all(self).map_err(BadSpec::ObjectRef)?;
+        self.pod.iter().try_for_each(|pod| pod.check(self)).map_err(BadSpec::Pod)?;
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;
         self.health.as_ref().map_or(Ok(()), HealthSpec::check)?;

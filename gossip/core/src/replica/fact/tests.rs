@@ -34,6 +34,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         items: Default::default(),
         gpus: Vec::new(),
         ailing: None,
+        containers: Vec::new(),
         last_restart: Some(Box::new(LastRestart::new(
             TaskEnd::NotStarted { code: i32::MIN, reason: "é".repeat(512) },
             WallTime(u64::MAX),

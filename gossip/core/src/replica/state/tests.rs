@@ -43,6 +43,7 @@ fn claim(index: u32, counter: u64) -> Claim {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),
@@ -53,7 +54,7 @@ fn claim(index: u32, counter: u64) -> Claim {
 fn outcome(index: u32, counter: u64, end: TaskEnd) -> Outcome {
     let claim = claim(index, counter);
     let (slot, generation, epoch) = (claim.slot, claim.generation, claim.epoch);
-    Outcome { slot, generation, epoch, end, at: WallTime(0), restarts: 0 }
+    Outcome { containers: Vec::new(), slot, generation, epoch, end, at: WallTime(0), restarts: 0 }
 }
 
 #[test]

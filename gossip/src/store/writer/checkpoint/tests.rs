@@ -218,7 +218,15 @@ impl Host {
                 let Some(claim) = held.first() else { return };
                 let (slot, generation) = (claim.slot.clone(), claim.generation);
                 let (epoch, end, at) = (claim.epoch, TaskEnd::Stopped, WallTime(self.epoch));
-                let outcome = Outcome { slot, generation, epoch, end, at, restarts: 0 };
+                let outcome = Outcome {
+                    containers: Vec::new(),
+                    slot,
+                    generation,
+                    epoch,
+                    end,
+                    at,
+                    restarts: 0,
+                };
                 vec![Entry::Fact(Record::Outcome(outcome))]
             }
             _ => {
@@ -257,6 +265,7 @@ fn claim(job: JobId, index: u32, counter: u64) -> Claim {
         on_trial: false,
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
         items: Default::default(),
@@ -399,7 +408,15 @@ fn who_got_half_a_checkpoint_of_a_writer_that_died_hears_the_rest_from_others() 
     let outcome = |index| {
         let Claim { slot, generation, epoch, .. } = claim(job, index, 1);
         let (end, at) = (TaskEnd::Stopped, WallTime(1));
-        Entry::Fact(Record::Outcome(Outcome { slot, generation, epoch, end, at, restarts: 0 }))
+        Entry::Fact(Record::Outcome(Outcome {
+            containers: Vec::new(),
+            slot,
+            generation,
+            epoch,
+            end,
+            at,
+            restarts: 0,
+        }))
     };
     writer.append((0..=BATCH_RECORDS_MAX as u32).map(outcome).collect());
     while other.pull(&mut writer, dice) {}

@@ -40,6 +40,7 @@ pub(super) async fn absence_after_signal() -> Input {
 pub(super) struct Shutdown {
     main: Vec<(TaskId, Duration)>,
     sidecars: Vec<(TaskId, Duration)>,
+    sandboxes: Vec<(TaskId, Duration)>,
     /// The replicas that other nodes should stop sending connections to first.
     pub(super) leaving: Vec<Leaving>,
 }
@@ -51,18 +52,24 @@ impl Shutdown {
             let task = agent.starts.get(id).and_then(|start| naming::task_id(id, *start));
             plan.main.extend(task.map(|task| (task, Duration::from_millis(allocation.grace_ms()))));
             plan.leaving.extend(Leaving::before_stop(&agent.core, id));
-            plan.sidecars.extend(allocation.sidecars.iter().filter_map(|(name, sidecar)| {
-                let (start, _) = agent.sidecars.get(id)?.get(name)?;
-                let task = naming::part_id(id, Some(name.as_str()), *start)?;
-                Some((task, Duration::from_millis(sidecar.grace_ms())))
-            }));
+            for (name, start, grace_ms) in allocation.sidecar_starts() {
+                let stage = if name == gossip_core::pod::SANDBOX {
+                    &mut plan.sandboxes
+                } else {
+                    &mut plan.sidecars
+                };
+                stage.extend(
+                    naming::part_id(id, Some(name), start)
+                        .map(|task| (task, Duration::from_millis(grace_ms))),
+                );
+            }
         }
         plan
     }
 
     /// Stops the main tasks, then the sidecars, and waits for them.
     pub(super) async fn run(self, runtime: &Runtime, mut events: Receiver<Event>) {
-        for tasks in [self.main, self.sidecars] {
+        for tasks in [self.main, self.sidecars, self.sandboxes] {
             let Some(grace) = tasks.iter().map(|(_, grace)| *grace).max() else { continue };
             tracing::info!(count = tasks.len(), "the host is shutting down; stopping tasks");
             systemd::extend_stop_timeout(grace + KILL_TIMEOUT + EXIT_TIMEOUT);

@@ -23,15 +23,31 @@ pub(super) type Sidecars = BTreeMap<AllocationId, BTreeMap<String, (u32, UnderWa
 impl Running {
     pub(super) fn adopt_sidecars(&mut self, found: SidecarFinds) {
         for (id, all) in found {
-            let all =
-                all.into_iter().map(|(name, (start, _))| (name, (start, UnderWay::new(None))));
-            self.sidecars.insert(id, all.collect());
+            let starts =
+                all.iter().map(|(name, (start, _))| (name.clone(), (*start, UnderWay::new(None))));
+            self.sidecars.insert(id.clone(), starts.collect());
+            for (name, (start, runs)) in all {
+                let (id, runtime) = (id.clone(), self.runtime.clone());
+                if runs {
+                    self.begin_probes((id, Some(name)));
+                } else if let Some(task) = naming::part_id(&id, Some(&name), start) {
+                    // A pod must learn how a container ended while no agent ran.
+                    self.work.spawn(async move {
+                        let end = runtime.end(&task).await.ok().flatten();
+                        let end = Some(end.as_ref().map_or(TaskEnd::Stopped, naming::task_end));
+                        Done::Told(Input::Sidecar { id, name, start, end }.into())
+                    });
+                }
+            }
         }
     }
 
     pub(super) fn launch_sidecar(&mut self, mut launch: Launch) {
         let (id, name, start) = (launch.id.clone(), launch.task.name.clone(), launch.restarts);
-        launch.joins = self.starts.get(&id).map(|start| (id.clone(), *start));
+        let is_pod = launch.task.has_sandbox() || name == gossip_core::pod::SANDBOX;
+        if !is_pod {
+            launch.joins = self.starts.get(&id).map(|start| (id.clone(), *start));
+        }
         let ends = launch.until.map(|until| self.asleep.boot_ns(self.now(), until));
         let under_way = UnderWay::new(ends);
         self.sidecars
@@ -52,6 +68,9 @@ impl Running {
             .await
             {
                 Input::Ended { end, .. } => Some(end),
+                Input::NotHere { end: TaskEnd::NotStarted { reason, .. }, .. } if is_pod => {
+                    Some(TaskEnd::unstarted(reason))
+                }
                 // This machine's fault: it is tried again here, where its copy is.
                 Input::NotHere { end, .. } => Some(TaskEnd::Lost { reason: end.to_string() }),
                 _started => None,
@@ -96,7 +115,20 @@ impl Running {
             return;
         };
         under_way.stop.cancel();
-        self.tell_to_stop(naming::part_id(id, Some(name), *start), grace, None);
+        let task = naming::part_id(id, Some(name), *start);
+        self.probers.end(&(id.clone(), Some(name.to_owned())));
+        // A pod's containers stop together, so each waits until it gets no new connections.
+        let is_pod = self
+            .core
+            .allocations()
+            .get(id)
+            .is_some_and(|own| own.pod.is_some() && own.over.is_none());
+        self.tell_to_stop(
+            task,
+            grace,
+            Some(id),
+            crate::network::Leaving::before_stop(&self.core, id).filter(|_| is_pod),
+        );
     }
 
     /// They may run until then; answers who is to be told.

@@ -20,6 +20,7 @@ use super::{Done, Running};
 use crate::host::launch::naming;
 use crate::network::{self, Leaving};
 use crate::tasks::machine;
+use crate::tasks::pod::probes::Prober;
 
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;
@@ -42,20 +43,32 @@ impl Running {
         if let Some(launching) = self.launching.get(id) {
             launching.stop.cancel();
         }
+        self.probers.end(&(id.clone(), None));
         let start = self.starts.get(id).copied().unwrap_or(0);
-        self.tell_to_stop(naming::task_id(id, start), grace, Leaving::before_stop(&self.core, id));
+        self.tell_to_stop(
+            naming::task_id(id, start),
+            grace,
+            Some(id),
+            Leaving::before_stop(&self.core, id),
+        );
     }
 
     pub(super) fn tell_to_stop(
         &mut self,
         task: Option<TaskId>,
         grace: Duration,
+        of: Option<&AllocationId>,
         leaving: Option<Leaving>,
     ) {
         if let Some(task) = task {
+            let hooks = of.and_then(|id| Prober::of(&self.core, &self.runtime, id, &task));
             let (runtime, overlay) = (self.runtime.clone(), self.parts.network.clone());
             self.work.spawn(async move {
                 network::withdraw(&overlay, Vec::from_iter(leaving)).await;
+                let grace = match hooks {
+                    Some(hooks) => Box::pin(hooks.pre_stop(grace)).await,
+                    None => grace,
+                };
                 machine::stop(runtime, task, grace).await;
                 Done::Nothing
             });
@@ -86,7 +99,11 @@ impl Running {
         });
         let known = slots.flat_map(|slot| {
             let from = self.starts.range(AllocationId::first(slot)..);
-            from.map(|(id, _)| id).take_while(move |id| id.slot == *slot)
+            // A pod may end before its first container starts.
+            let pods = self.sidecars.range(AllocationId::first(slot)..).map(|(id, _)| id);
+            from.map(|(id, _)| id)
+                .take_while(move |id| id.slot == *slot)
+                .chain(pods.take_while(move |id| id.slot == *slot))
         });
         let over = known.filter(|id| !self.core.allocations().contains_key(id));
         over.cloned().collect::<BTreeSet<_>>().into_iter().collect()
@@ -98,6 +115,7 @@ impl Running {
             let job = id.slot.job;
             let gone = self.core.state().job(&job).is_some_and(|intent| intent.removed);
             self.sidecars.remove(&id);
+            self.probers.end_all(&id);
             if let Some(task) =
                 self.starts.remove(&id).and_then(|start| naming::task_id(&id, start))
             {

@@ -119,6 +119,12 @@ pub(crate) fn sort_found(found: &[runtime::Found], held: &Known) -> Sorted {
     let mut named: Vec<_> = found.iter().map(|task| (parse(&task.id), task)).collect();
     // Sidecars last, and later starts after earlier ones.
     named.sort_by_key(|(name, _)| name.map(|(.., start, sidecar)| (sidecar, start)));
+    // The containers of a pod run before its first one does.
+    let pods: Vec<_> = named
+        .iter()
+        .filter_map(|(name, _)| name.filter(|name| name.3 == Some(gossip_core::pod::SANDBOX)))
+        .map(|name| (name.0, name.1))
+        .collect();
     for (name, task) in named {
         let runs = matches!(task.state, FoundState::Running { .. });
         let of = name.and_then(|(tender, index, start, sidecar)| {
@@ -128,7 +134,10 @@ pub(crate) fn sort_found(found: &[runtime::Found], held: &Known) -> Sorted {
             Some((id, start, None)) => {
                 _ = sorted.held.insert(id, (start, found_state(&task.state)))
             }
-            Some((id, start, Some(name))) if sorted.held.contains_key(&id) => {
+            Some((id, start, Some(name)))
+                if sorted.held.contains_key(&id)
+                    || pods.contains(&(id.epoch.tender, id.slot.index)) =>
+            {
                 sorted.sidecars.entry(id).or_default().insert(name.to_owned(), (start, runs));
             }
             _ if runs => sorted.orphans.push(task.id.clone()),

@@ -374,7 +374,11 @@ fn network(spec: &ContainerSpec, launch: &Launch) -> Network {
         NetworkSpec::None => Network::None,
         // One that is only looked at has nobody's: any other task stands for it.
         NetworkSpec::Job(_) => match launch.joins.as_ref() {
-            Some((other, start)) => naming::task_id(other, *start),
+            Some((other, start)) => naming::part_id(
+                other,
+                launch.task.has_sandbox().then_some(gossip_core::pod::SANDBOX),
+                *start,
+            ),
             None => naming::task_id(&launch.id, 0),
         }
         .map_or(Network::None, Network::Of),

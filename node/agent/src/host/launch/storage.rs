@@ -122,7 +122,13 @@ pub fn anonymous_volume(origin: JobId, (group, index): (&GroupName, u32), target
 pub(crate) fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<String> {
     let is_kernels =
         |path: &str| matches!(path.split('/').nth(1), Some("" | "proc" | "sys" | "dev"));
-    let is_open = |path: &str| task.run.container().is_some_and(|it| !it.has_mount_at(path));
+    let is_open = |path: &str| {
+        task.run.container().is_some_and(|it| !it.has_mount_at(path))
+            && task.pod.as_ref().is_none_or(|pod| {
+                pod.role != gossip_core::pod::Role::Sandbox
+                    && pod.files.iter().all(|mount| mount.target != path)
+            })
+    };
     image
         .volumes
         .iter()
@@ -132,10 +138,10 @@ pub(crate) fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<St
 }
 
 /// Changes with what the container runs. Tasks of an array that never restart have none: their
-/// layers would pile up by the thousand.
+/// layers would pile up by the thousand. Each start of a pod's container is clean.
 fn revision(launch: &Launch) -> Option<TaskId> {
     let task = &launch.task;
-    if launch.is_batch && launch.count > 1 && task.restart.is_none() {
+    if task.pod.is_some() || (launch.is_batch && launch.count > 1 && task.restart.is_none()) {
         return None;
     }
     let it = task.run.container()?;

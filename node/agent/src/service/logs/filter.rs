@@ -64,7 +64,7 @@ impl Filter {
 
     /// Whether more output can match.
     pub(super) fn can_follow(&self) -> bool {
-        self.starts == Selection::All && self.until.is_none_or(|until| until > wall_now().0)
+        self.starts != Selection::Previous && self.until.is_none_or(|until| until > wall_now().0)
     }
 
     pub(super) fn time_left(&self) -> Duration {

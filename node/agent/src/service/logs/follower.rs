@@ -226,6 +226,13 @@ impl Follower {
             }
             self.tell_restarts(&tasks).await?;
             self.tell_ends(&tasks).await?;
+            let is_read = |task| place(task).is_some_and(|at| self.is_read(&at));
+            if self.filter.starts == Selection::Last
+                && !tasks.is_empty()
+                && tasks.iter().all(is_read)
+            {
+                return Ok(());
+            }
             if let Some(done) = self.is_done(&tasks).await {
                 let tell = self.wish == Wish::Everything;
                 return if tell { self.lines.item(&done).await } else { Ok(()) };

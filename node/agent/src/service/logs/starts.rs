@@ -86,6 +86,9 @@ impl Starts<'_> {
         }
         loop {
             changes.mark_unchanged();
+            if next > 0 && self.source.filter.starts == Selection::Last {
+                return Ok(());
+            }
             // In this order: once it does not live, no start comes that is not there already.
             let held = self.held().await;
             match self.starts_from(next).await?.first().copied() {

@@ -2,11 +2,15 @@
 
 use serde_json::Value;
 use starling_api::access::Role;
+use starling_api::deploy::Done;
 use starling_api::frameworks::kubernetes::Resource;
+use starling_api::frameworks::kubernetes::machinery::managed::Manager;
+use starling_api::frameworks::kubernetes::rbac::{Request, Rule};
+use starling_api::frameworks::kubernetes::status::node_change;
 
 use crate::access::Principal;
 use crate::error::ServiceError;
-use crate::kubernetes::{ObjectWatch, Target, WriteMode, Written};
+use crate::kubernetes::{Account, Caller, ObjectWatch, Target, WriteMode, Written};
 use crate::service::Service;
 
 impl Service {
@@ -15,13 +19,57 @@ impl Service {
         principal: &Principal,
         target: Target<'_>,
         mode: WriteMode,
-        change: impl FnOnce(Option<&Value>) -> Result<Value, ServiceError>,
+        manager: Option<Manager>,
+        change: impl FnOnce(Option<&Value>) -> Result<Value, ServiceError> + Send,
     ) -> Result<Written, ServiceError> {
         principal.authorize(
             if mode == WriteMode::DryRun { Role::Viewer } else { Role::Deployer },
             "write_kubernetes",
         )?;
-        self.parts.kubernetes.write_kubernetes(principal, target, mode, change).await
+        if target.resource == Resource::Node {
+            let old = self.get_kubernetes(principal, target).await?;
+            let object = change(Some(&old))?;
+            if mode != WriteMode::DryRun {
+                self.update_node(principal, target.name.to_owned(), node_change(&old, &object)?)
+                    .await?;
+            }
+            return Ok(Written { object, done: Done::Updated, warnings: Vec::new() });
+        }
+        self.parts
+            .kubernetes
+            .write_kubernetes(principal, target, mode, manager.as_ref(), Box::new(change))
+            .await
+    }
+
+    pub async fn authenticate_pod(&self, token: &str) -> Result<Option<Account>, ServiceError> {
+        self.parts.kubernetes.authenticate(token).await
+    }
+
+    /// Returns the principal for this request alone.
+    pub async fn authorize_kubernetes(
+        &self,
+        caller: &Caller,
+        request: Request,
+    ) -> Result<Principal, ServiceError> {
+        self.parts.kubernetes.authorize(caller, request).await
+    }
+
+    pub async fn kubernetes_rules(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+    ) -> Result<Vec<Rule>, ServiceError> {
+        self.parts.kubernetes.rules(caller, namespace).await
+    }
+
+    pub async fn evict_pod(
+        &self,
+        principal: &Principal,
+        target: Target<'_>,
+        dry_run: bool,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "evict_pod")?;
+        self.parts.kubernetes.evict_pod(principal, target, dry_run).await
     }
 
     pub async fn delete_kubernetes(

@@ -10,6 +10,7 @@ use gossip_core::container::{
 use gossip_core::id::JobId;
 use gossip_core::limits::TaskLimits;
 use gossip_core::object::{Kind, ObjectName};
+use gossip_core::pod::PodTask;
 use gossip_core::pool;
 use gossip_core::resource_set::Ports;
 use gossip_core::spec::{GroupSpec, JobSpec, OPTIONS, PINS, Program, TaskSpec};
@@ -18,6 +19,7 @@ use runtime::image::Reference;
 use serde::{Deserialize, Serialize};
 use starling_api::frameworks::document::{Content, Document};
 use starling_api::frameworks::kubernetes::Resource;
+use starling_api::frameworks::kubernetes::pod::resource_of;
 
 /// A port of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,6 +46,8 @@ pub(crate) enum Need {
     Admin(String),
     /// A Docker socket with the rights of a deployer, which outlives any token.
     DeployerSocket,
+    /// The token of a service account of its namespace.
+    Account(String),
     Process {
         user: Option<String>,
     },
@@ -89,7 +93,7 @@ impl Need {
         [Self::Port(Port { number, udp }), Self::Ingress(Port { number, udp })]
     }
 
-    pub(crate) fn route(Route { host, path, tls, port: _ }: &Route) -> Self {
+    pub(crate) fn route(Route { host, path, tls, port: _, is_exact: _ }: &Route) -> Self {
         Self::Route {
             host: host.to_lowercase(),
             path: path.trim_end_matches('/').to_owned(),
@@ -195,7 +199,7 @@ pub(super) fn of_document(document: &Document) -> Vec<Need> {
         Content::Attachment(attachment) => {
             attachment.networking.iter().for_each(|own| needs.networks(own))
         }
-        Content::Container(_) | Content::Other => {}
+        Content::Container(_) | Content::Policy(_) | Content::Other => {}
     }
     needs.all
 }
@@ -217,6 +221,7 @@ impl Needs<'_> {
             object_refs,
             amounts,
             framework,
+            pod,
             unknown,
             name: _,
             env: _,
@@ -255,6 +260,7 @@ impl Needs<'_> {
         self.admin_if(unknown.contains_key(OPTIONS), "it has options in their stored form");
         self.admin_if(unknown.contains_key(PINS), "it overrides the content of its image");
         self.all.extend(object_refs.iter().map(|used| Need::Object(used.object(self.namespace))));
+        pod.iter().for_each(|pod| self.pod(pod));
         if let Some(framework) = framework {
             self.node_ports(&framework.resources.total().ports);
         }
@@ -276,6 +282,34 @@ impl Needs<'_> {
             }
             Program::Container(container) => self.container(container, framework.is_some()),
         }
+    }
+
+    fn pod(&mut self, pod: &PodTask) {
+        let PodTask {
+            account,
+            // `sources` covers these.
+            variables: _,
+            files: _,
+            // These apply within its own volumes and network.
+            sub_paths: _,
+            fs_group: _,
+            startup: _,
+            liveness: _,
+            readiness: _,
+            post_start: _,
+            pre_stop: _,
+            role: _,
+            has_sandbox: _,
+            expands_command: _,
+            refuses_root: _,
+            affinity: _,
+            overlaps: _,
+            full_name: _,
+        } = pod;
+        self.all.extend(account.clone().map(Need::Account));
+        self.all.extend(pod.sources().map(|source| {
+            Need::Object(object_name(resource_of(source), self.namespace, &source.name))
+        }));
     }
 
     fn container(&mut self, container: &ContainerSpec, has_offer: bool) {

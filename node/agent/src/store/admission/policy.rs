@@ -69,6 +69,7 @@ impl Violation {
             }
             Need::Admin(_)
             | Need::DeployerSocket
+            | Need::Account(_)
             | Need::Ingress(_)
             | Need::OfferedPort(_)
             | Need::Selects(_)

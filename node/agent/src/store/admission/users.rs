@@ -6,9 +6,11 @@ use gossip_core::id::JobId;
 use gossip_core::pool;
 use gossip_core::spec::{JobKind, JobSpec, reference};
 use serde_json::Value;
-use starling_api::frameworks::document::{Collection, Content, Document};
+use starling_api::frameworks::document::{Collection, Content, Document, Name};
+use starling_api::frameworks::kubernetes::notes::{Author, Notes};
+use starling_api::frameworks::kubernetes::services::Endpoint;
 use starling_api::frameworks::kubernetes::workloads::translate;
-use starling_api::frameworks::kubernetes::{Resource, applied};
+use starling_api::frameworks::kubernetes::{Resource, applied, values_of};
 
 use super::needs::{self, Need, Port};
 use crate::store::Reader;
@@ -79,7 +81,11 @@ pub(super) fn all(reader: Reader<'_>) -> Vec<User<'_>> {
             versions.iter().filter_map(|hash| state.spec(hash)).flat_map(needs::of_job).collect();
         needs.push(Need::Storage(spec.origin().unwrap_or(*job)));
         needs.extend(
-            reader.documents.owner_of(spec).into_iter().flat_map(|owner| documents_of(owner)),
+            reader
+                .documents
+                .owner_of(spec)
+                .into_iter()
+                .flat_map(|owner| documents_of(reader, owner)),
         );
         let chosen = claims
             .iter()
@@ -119,24 +125,31 @@ pub(super) fn document_needs(
     users: &[User<'_>],
 ) -> Vec<Need> {
     let (state, mut needs) = (reader.core.state(), needs::of_document(document));
-    if let Content::Endpoint(service) = &document.content {
+    let selects = |spec: &JobSpec| match &document.content {
+        Content::Endpoint(service) => service.selects(spec),
+        Content::Policy(policy) => policy.selects(spec),
+        _ => false,
+    };
+    if matches!(document.content, Content::Endpoint(_) | Content::Policy(_)) {
         let jobs = users
             .iter()
             .filter(|user| user.namespace == document.namespace)
             .filter_map(|user| user.job);
-        let selected =
-            jobs.filter(|job| state.spec_of(job).is_some_and(|(_, spec)| service.selects(spec)));
+        let selected = jobs.filter(|job| state.spec_of(job).is_some_and(|(_, spec)| selects(spec)));
         needs.extend(selected.map(|job| Need::Selects(state.origin(&job))));
     }
     needs
 }
 
 /// The Services that would lead to a job.
-pub(super) fn services_of(reader: Reader<'_>, spec: &JobSpec) -> Vec<Need> {
-    let all =
-        reader.documents.list(Collection::Kubernetes(Resource::Service), Some(&spec.namespace));
+pub(super) fn services_of(
+    reader: Reader<'_>,
+    namespace: &str,
+    selects: impl Fn(&Endpoint) -> bool,
+) -> Vec<Need> {
+    let all = reader.documents.list(Collection::Kubernetes(Resource::Service), Some(namespace));
     let selecting = all.filter(
-        |document| matches!(&document.content, Content::Endpoint(service) if service.selects(spec)),
+        |document| matches!(&document.content, Content::Endpoint(service) if selects(service)),
     );
     selecting.map(|document| Need::Service(document.object())).collect()
 }
@@ -152,10 +165,10 @@ fn of_document<'a>(
     if let Some(record) = document.record().filter(|record| record.is_admin_only && !has_job) {
         needs.push(Need::Admin("it has access to its host".to_owned()));
         needs.extend(record.mount_sources().flat_map(|source| Need::volume(namespace, source)));
-    } else if let Some(resource) = document
-        .resource()
-        .filter(|resource| resource.is_workload() && (!has_job || applied::is_waiting(value)))
-    {
+    } else if let Some(resource) = document.resource().filter(|resource| {
+        (resource.is_workload() || *resource == Resource::StatefulSet)
+            && (!has_job || applied::is_waiting(value))
+    }) {
         let list =
             |resource| reader.documents.list(Collection::Kubernetes(resource), Some(namespace));
         let others: Vec<_> = [Resource::ConfigMap, Resource::Secret, Resource::Claim]
@@ -168,20 +181,21 @@ fn of_document<'a>(
     } else if needs.is_empty() {
         return None;
     }
-    needs.extend(documents_of(document));
+    needs.extend(documents_of(reader, document));
     Some(User {
         job: None,
         namespace,
         name,
         activity,
-        is_confined: applied::is_confined(value),
+        is_confined: applied::is_confined(value)
+            || (value["kind"] == "StatefulSet" && Notes::of(value).author == Author::Confined),
         needs,
         assigned: Vec::new(),
     })
 }
 
 /// A document, and the ConfigMaps, Secrets and claims that it names. They need not exist yet.
-fn documents_of(document: &Document) -> Vec<Need> {
+fn documents_of(reader: Reader<'_>, document: &Document) -> Vec<Need> {
     let (mut needs, mut unvisited) =
         (vec![Need::Object(document.object())], vec![&document.value["spec"]]);
     while let Some(value) = unvisited.pop() {
@@ -200,6 +214,16 @@ fn documents_of(document: &Document) -> Vec<Need> {
             };
             let Value::String(name) = name else { continue };
             needs.push(Need::Object(needs::object_name(resource, &document.namespace, name)));
+            let stored = reader.documents.named(&Name::new(
+                Collection::Kubernetes(resource),
+                &document.namespace,
+                name,
+            ));
+            needs.extend(
+                stored
+                    .flat_map(|other| values_of(&other.namespace, &other.value))
+                    .map(Need::Object),
+            );
             needs.extend(
                 Need::volume(&document.namespace, name).filter(|_| resource == Resource::Claim),
             );

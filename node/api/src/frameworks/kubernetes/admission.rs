@@ -1,143 +1,224 @@
 //! Checks an object that a client sent, and fills in its defaults and the server's fields.
 
-use data_encoding::BASE64;
 use gossip_core::moment::WallTime;
-use k8s_openapi::api::{apps, batch, core, networking};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{Resource, entries, items, meta, services, uid_of, workloads};
-use crate::frameworks::json::{Bad, Field, without_nulls};
+use super::machinery::managed::{self, Manager};
+use super::machinery::{defaults, quantity, schema, validation};
+use super::notes::{Notes, REVISION};
+use super::{
+    Resource, TASK_ANNOTATION, annotate, applied, entries, meta, network_policy, rbac, secrets,
+    services, stateful, uid_of,
+};
+use crate::frameworks::json::{Bad, Field};
 use crate::times::timestamp;
 use crate::volumes::replication::{ReplicationRequest, SIZE_MIN, STORAGE_CLASS};
 
-/// Stands for each value of a stored Secret. Sending it back keeps that value.
-pub const REDACTED: &str = "PHJlZGFjdGVkPg==";
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The name and the plural must fit into a document's key.
 const NAME_BYTES_MAX: usize = 220;
 
-/// An object as it is stored.
+/// The storage class of plain volumes.
+pub const LOCAL_CLASS: &str = "local";
+
+/// The one finalizer. It is on a claim whose deletion waits.
+pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
+
+/// An object as it is stored, but without its notes. A Secret still has its values.
 #[derive(Debug)]
 pub struct Admitted {
     pub object: Value,
     pub warnings: Vec<String>,
 }
 
-/// `old` is the object that it replaces. A Secret still has its values; see [`redact`].
+/// A stored object as this version would have stored it.
+pub fn with_defaults(resource: Resource, stored: &Value) -> Value {
+    let Ok((mut object, _unknown)) = schema::normalize(resource, stored) else {
+        return stored.clone();
+    };
+    defaults::apply(resource, &mut object);
+    object
+}
+
+/// Adds the fields that Kubernetes requires, and that files for released versions may lack.
+pub fn with_required(resource: Resource, sent: &Value, old: Option<&Value>) -> Value {
+    fn each<'a>(
+        parent: &'a mut Value,
+        list: &str,
+    ) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+        parent.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
+    }
+    let fill = |target: &mut Value, mut fallback: Value| {
+        json_patch::merge(&mut fallback, target);
+        *target = fallback;
+    };
+    let mut object = sent.clone();
+    match resource {
+        Resource::Claim => {
+            let resources = json!({ "requests": { "storage": "1Gi" } });
+            let resources =
+                (sent["spec"]["storageClassName"] != STORAGE_CLASS).then_some(resources);
+            fill(
+                &mut object,
+                json!({ "spec": { "accessModes": ["ReadWriteOnce"], "resources": resources } }),
+            );
+        }
+        // Their default was Forbid.
+        Resource::CronJob => {
+            let policy = old.map(|old| &old["spec"]["concurrencyPolicy"]);
+            fill(&mut object, json!({ "spec": { "concurrencyPolicy": policy } }));
+        }
+        Resource::Ingress => each(&mut object, "/spec/rules")
+            .flat_map(|rule| each(rule, "/http/paths"))
+            .for_each(|path| fill(path, json!({ "path": "/", "pathType": "Prefix" }))),
+        Resource::Service if sent["spec"]["ports"].get(1).is_some() => {
+            each(&mut object, "/spec/ports")
+                .enumerate()
+                .for_each(|(at, port)| fill(port, json!({ "name": format!("port-{at}") })))
+        }
+        _ => {}
+    }
+    object
+}
+
+/// `old` is the object that it replaces. `manager` becomes the owner of the fields that change.
 pub fn admit(
     resource: Resource,
     namespace: &str,
     sent: &Value,
     old: Option<&Value>,
+    manager: Option<&Manager>,
     (now, random): (WallTime, u128),
 ) -> Result<Admitted, Bad> {
-    let (mut object, names, mut warnings) = (without_nulls(sent), resource.names(), Vec::new());
+    let names = resource.names();
+    if !resource.is_writable() {
+        return Err(Bad::Invalid(format!("{} objects are read-only", names.kind)));
+    }
+    let (mut object, unknown) = schema::normalize(resource, sent)?;
     let fields = object
         .as_object_mut()
         .ok_or_else(|| Bad::Malformed("the body must be an object".to_owned()))?;
-    fields.remove("status");
     for (field, value) in [("apiVersion", names.api_version), ("kind", names.kind)] {
-        if *fields.entry(field).or_insert(value.into()) != value {
+        if sent[field].as_str().is_some_and(|given| given != value) {
             return Err(Bad::Malformed(format!("{field} must be {value}")));
         }
+        fields.insert(field.to_owned(), value.into());
     }
-    quantities_as_text(&mut object, false);
-    check_schema(resource, &object)?;
+    if let Some(path) = unknown.first() {
+        return Err(Bad::Malformed(format!("strict decoding error: unknown field \"{path}\"")));
+    }
+    let old = old.map(|old| {
+        let mut old = with_defaults(resource, old);
+        drop_own_annotations(&mut old);
+        old
+    });
+    let (old, mut warnings) = (old.as_ref(), Vec::new());
     metadata(resource, namespace, &mut object, old, (now, random))?;
-    let same = |object: &Value, pointer: &str| {
-        old.is_none_or(|old| old.pointer(pointer) == object.pointer(pointer))
-    };
-    match resource {
-        Resource::ConfigMap | Resource::Secret => values(&mut object, old)?,
-        Resource::Claim => claim(&Field::root(&object).require("spec")?, old, &mut warnings)?,
-        Resource::Service => services::complete(&mut object, old)?,
-        Resource::Ingress => _ = services::routes(&object)?,
-        Resource::NetworkPolicy => warnings.push(
-            "NetworkPolicies are stored but not enforced; \
-            only namespaces are isolated from each other"
-                .to_owned(),
-        ),
-        _ if resource.is_workload() => workloads::complete(resource, &mut object)?,
-        _ => {}
+    if let (Resource::Job, Some(old)) = (resource, old) {
+        keep_generated(&mut object, old);
     }
-    let fixed = match resource {
-        Resource::Pod | Resource::Job => Some("/spec"),
-        Resource::Deployment | Resource::DaemonSet => Some("/spec/selector"),
-        _ => None,
-    };
-    if let Some(pointer) = fixed.filter(|it| !same(&object, it)) {
-        return Err(Bad::Invalid(format!(
-            "{}: field is immutable; delete the object first",
-            pointer[1..].replace('/', ".")
-        )));
+    defaults::apply(resource, &mut object);
+    if resource == Resource::Secret {
+        warnings.extend(secrets::keep_values(&mut object, old)?);
     }
+    if let Some(manager) = manager {
+        managed::update(resource, old, &mut object, manager, &timestamp(now));
+    }
+    if resource == Resource::Service {
+        warnings = services::complete(&mut object, old)?;
+    }
+    validation::check(resource, &object, old)?;
+    warnings.extend(check_support(resource, &object, old)?);
     // The address of a Service is added when it is read, so its spec would never be the same.
-    let is_changed = resource != Resource::Service && !same(&object, "/spec");
-    let generation = old.and_then(|it| it["metadata"]["generation"].as_u64());
-    object["metadata"]["generation"] = generation.map_or(1, |it| it + u64::from(is_changed)).into();
+    let differs = |pointer| old.is_some_and(|old| old.pointer(pointer) != object.pointer(pointer));
+    let is_changed = (resource != Resource::Service && differs("/spec"))
+        || (resource == Resource::Deployment && differs("/metadata/annotations"));
+    let generation = old.and_then(|old| old["metadata"]["generation"].as_u64());
+    object["metadata"]["generation"] =
+        generation.map_or(1, |number| number + u64::from(is_changed)).into();
     Ok(Admitted { object, warnings })
 }
 
-/// YAML has `cpu: 1`, where the API has a string.
-fn quantities_as_text(value: &mut Value, is_quantity: bool) {
-    match value {
-        Value::Number(number) if is_quantity => *value = number.to_string().into(),
-        Value::Array(all) => all.iter_mut().for_each(|it| quantities_as_text(it, false)),
-        Value::Object(all) => all.iter_mut().for_each(|(key, it)| {
-            quantities_as_text(
-                it,
-                is_quantity || ["requests", "limits", "sizeLimit"].contains(&key.as_str()),
-            )
-        }),
+/// Refuses or warns of what Kubernetes accepts and Starling lacks. Pod templates are checked later.
+fn check_support(
+    resource: Resource,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<Vec<String>, Bad> {
+    let mut warnings = Vec::new();
+    let mut warn_of = |pointer: &str, why: &str| {
+        warnings.extend(
+            object.pointer(pointer).map(|_| format!("{}: {why}", pointer[1..].replace('/', "."))),
+        );
+    };
+    match resource {
+        Resource::Claim => {
+            warn_of(
+                "/metadata/deletionTimestamp",
+                "the claim is being deleted; apply it again once it is gone",
+            );
+            claim(&Field::root(object).require("spec")?, old, &mut warnings)?;
+        }
+
+        Resource::Ingress => {
+            return services::routes(object).map(|_| services::ingress_warnings(object));
+        }
+        Resource::NetworkPolicy => return network_policy::check(object),
+        Resource::StatefulSet => return stateful::check(object),
+        Resource::StorageClass => warn_of(
+            "/provisioner",
+            "a class has no effect; its claims are volumes on one node, which are deleted with them",
+        ),
+        Resource::ClusterRole => {
+            warn_of("/aggregationRule", "this field has no effect; list the rules")
+        }
+        Resource::ServiceAccount => {
+            warn_of("/imagePullSecrets", "this field has no effect; use `starling registry login`")
+        }
+        Resource::RoleBinding | Resource::ClusterRoleBinding
+            if rbac::subjects(object).any(|accounts| accounts.is_none()) =>
+        {
+            warn_of(
+                "/subjects",
+                "only service accounts get rights; use `starling token create` for users",
+            );
+        }
+        Resource::Secret if object["type"] == "kubernetes.io/service-account-token" => {
+            warn_of("/type", "no token is filled in; only pods get tokens")
+        }
+        Resource::DisruptionBudget
+            if object["spec"]["unhealthyPodEvictionPolicy"] != "AlwaysAllow" =>
+        {
+            warn_of(
+                "/spec/unhealthyPodEvictionPolicy",
+                "a pod that is not ready can always be evicted",
+            );
+        }
         _ => {}
     }
+    Ok(warnings)
 }
 
-fn check_schema(resource: Resource, object: &Value) -> Result<(), Bad> {
-    fn through<T: DeserializeOwned + Serialize>(object: &Value) -> Result<Value, Bad> {
-        let typed: T = serde_json::from_value(object.clone())
-            .map_err(|error| Bad::Malformed(error.to_string()))?;
-        Ok(json!(typed))
+fn drop_own_annotations(object: &mut Value) {
+    Notes::hide(object);
+    applied::set_waiting(object, false);
+    annotate(object, TASK_ANNOTATION, None);
+    if object["kind"] == "Deployment" {
+        annotate(object, REVISION, None);
     }
-    let known = match resource {
-        Resource::Namespace => through::<core::v1::Namespace>(object),
-        Resource::ConfigMap => through::<core::v1::ConfigMap>(object),
-        Resource::Secret => through::<core::v1::Secret>(object).map_err(|_with_value| {
-            Bad::Malformed(
-                "a field of the Secret has the wrong type, or data is not base64".to_owned(),
-            )
-        }),
-        Resource::Claim => through::<core::v1::PersistentVolumeClaim>(object),
-        Resource::Service => through::<core::v1::Service>(object),
-        Resource::Ingress => through::<networking::v1::Ingress>(object),
-        Resource::NetworkPolicy => through::<networking::v1::NetworkPolicy>(object),
-        Resource::Pod => through::<core::v1::Pod>(object),
-        Resource::Deployment => through::<apps::v1::Deployment>(object),
-        Resource::DaemonSet => through::<apps::v1::DaemonSet>(object),
-        Resource::Job => through::<batch::v1::Job>(object),
-        Resource::CronJob => through::<batch::v1::CronJob>(object),
-        Resource::Node | Resource::EndpointSlice | Resource::ReplicaSet | Resource::Event => {
-            Err(Bad::Invalid(format!("{} objects are read-only", resource.names().kind)))
-        }
-    }?;
-    unknown_field(object, &known).map_or(Ok(()), |path| {
-        Err(Bad::Malformed(format!("strict decoding error: unknown field \"{}\"", &path[1..])))
-    })
 }
 
-/// The path of a field that the types dropped.
-fn unknown_field(sent: &Value, known: &Value) -> Option<String> {
-    let in_fields = entries(sent).find_map(|(key, value)| match known.get(key) {
-        None => Some(format!(".{key}")),
-        Some(known) => unknown_field(value, known).map(|rest| format!(".{key}{rest}")),
-    });
-    in_fields.or_else(|| {
-        items(sent).zip(items(known)).enumerate().find_map(|(at, (sent, known))| {
-            unknown_field(sent, known).map(|rest| format!("[{at}]{rest}"))
-        })
-    })
+/// Lets the manifest of a Job be deployed again, whichever version generated its selector.
+fn keep_generated(job: &mut Value, old: &Value) {
+    if job["spec"]["selector"].is_null() {
+        let labels = entries(&old["spec"]["template"]["metadata"]["labels"])
+            .filter(|(key, _)| key.ends_with("job-name") || key.ends_with("controller-uid"));
+        let labels: Value = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let spec = json!({ "selector": old["spec"]["selector"], "template": { "metadata": { "labels": labels } } });
+        json_patch::merge(job, &json!({ "spec": spec }));
+        if old["spec"]["completions"].is_null() && job["spec"]["parallelism"].is_null() {
+            job["spec"]["parallelism"] = 1.into();
+        }
+    }
 }
 
 fn metadata(
@@ -148,128 +229,44 @@ fn metadata(
     (now, random): (WallTime, u128),
 ) -> Result<(), Bad> {
     let name = match (meta(object, "name"), meta(object, "generateName")) {
-        ("", prefix) if !prefix.is_empty() => format!("{prefix}{:05x}", random & 0xf_ffff),
+        ("", prefix) if !prefix.is_empty() => format!("{prefix:.58}{:05x}", random & 0xf_ffff),
         (name, _) => name.to_owned(),
     };
-    let is_label = |it: &str| {
-        !it.is_empty()
-            && !it.starts_with('-')
-            && !it.ends_with('-')
-            && it.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-')
-    };
-    let is_single = matches!(resource, Resource::Namespace | Resource::Service);
-    if name.len() > if is_single { 63 } else { NAME_BYTES_MAX }
-        || !name.split('.').all(is_label)
-        || (is_single && name.contains('.'))
-    {
-        return Err(Bad::Invalid(format!("metadata.name: {name:?} is not a lowercase DNS name")));
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Bad::Invalid(format!(
+            "metadata.name: use at most {NAME_BYTES_MAX} characters"
+        )));
     }
-    if old.is_some_and(|it| meta(it, "name") != name)
+    if old.is_some_and(|old| meta(old, "name") != name)
         || (resource.is_namespaced() && !["", namespace].contains(&meta(object, "namespace")))
     {
         return Err(Bad::Malformed(
             "the name or namespace of the object differs from that of the request".to_owned(),
         ));
     }
-    Field::root(object).get("metadata")?.refuse(&["finalizers"])?;
-    let (uid, created) = old.map_or_else(
-        || (uid_of(&random.to_string()), timestamp(now)),
-        |it| (meta(it, "uid").to_owned(), meta(it, "creationTimestamp").to_owned()),
-    );
+    if object["metadata"]["finalizers"] != json!([CLAIM_FINALIZER]) {
+        Field::root(object).get("metadata")?.refuse(&["finalizers"])?;
+    }
+    drop_own_annotations(object);
     let Some(fields) = object["metadata"].as_object_mut() else { return Ok(()) };
     fields.retain(|key, _| {
-        ["generateName", "labels", "annotations", "ownerReferences"].contains(&key.as_str())
+        ["generateName", "labels", "annotations", "ownerReferences", "managedFields"]
+            .contains(&key.as_str())
     });
-    fields.extend(
-        [("name", name), ("uid", uid), ("creationTimestamp", created)]
-            .map(|(key, it)| (key.to_owned(), it.into())),
-    );
+    let new = [
+        ("name", name),
+        ("uid", uid_of(&random.to_string())),
+        ("creationTimestamp", timestamp(now)),
+    ];
+    fields.extend(new.map(|(key, value)| (key.to_owned(), value.into())));
     fields.extend(resource.is_namespaced().then(|| ("namespace".to_owned(), namespace.into())));
-    fields
-        .get_mut("annotations")
-        .and_then(Value::as_object_mut)
-        .map(|it| it.remove(super::TASK_ANNOTATION));
-    Ok(())
-}
-
-fn values(object: &mut Value, old: Option<&Value>) -> Result<(), Bad> {
-    let texts = object.as_object_mut().and_then(|it| it.remove("stringData")).unwrap_or_default();
-    for (key, text) in entries(&texts) {
-        object["data"][key] = BASE64.encode(text.as_str().unwrap_or_default().as_bytes()).into();
-    }
-    if object["kind"] == "Secret" && object["type"].is_null() {
-        object["type"] = "Opaque".into();
-    }
-    for (key, value) in entries(&object["data"]).chain(entries(&object["binaryData"])) {
-        if key.starts_with("..")
-            || key == "."
-            || key.is_empty()
-            || key.len() > 253
-            || !key.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it))
-        {
-            return Err(Bad::Invalid(format!(
-                "data: {key:?} is not a valid key; use letters, digits, '-', '_' and '.'"
-            )));
-        }
-        if object["kind"] == "Secret"
-            && value == REDACTED
-            && old.is_none_or(|it| it["data"].get(key).is_none())
-        {
-            return Err(Bad::Invalid(format!(
-                "data.{key}: this placeholder stands for a stored value, and there is none"
-            )));
-        }
-    }
-    if old.is_some_and(|old| {
-        old["immutable"] == true
-            && ["data", "binaryData", "immutable"].iter().any(|it| old[it] != object[it])
-    }) {
-        return Err(Bad::Invalid("data: field is immutable when `immutable` is set".to_owned()));
+    for key in ["uid", "creationTimestamp", "deletionTimestamp", "finalizers"] {
+        fields.extend(
+            old.and_then(|old| old["metadata"].get(key))
+                .map(|value| (key.to_owned(), value.clone())),
+        );
     }
     Ok(())
-}
-
-/// The values of a ConfigMap or Secret by key. `None` keeps the stored value.
-pub fn contents(object: &Value) -> Vec<(String, Option<Vec<u8>>)> {
-    let decoded = |value: &Value| {
-        BASE64.decode(value.as_str().unwrap_or_default().replace(['\r', '\n'], "").as_bytes()).ok()
-    };
-    let is_secret = object["kind"] == "Secret";
-    let text = |value: &Value| {
-        if is_secret {
-            decoded(value).filter(|_| value != REDACTED)
-        } else {
-            value.as_str().map(|it| it.as_bytes().to_vec())
-        }
-    };
-    let binary = entries(&object["binaryData"]).map(|(key, it)| (key.clone(), decoded(it)));
-    let mut all: Vec<_> =
-        entries(&object["data"]).map(|(key, it)| (key.clone(), text(it))).chain(binary).collect();
-    if object["type"] == "kubernetes.io/tls" {
-        let both = text(&object["data"]["tls.crt"]).zip(text(&object["data"]["tls.key"]));
-        all.push((String::new(), both.map(|(chain, key)| [chain, key].join(&b'\n'))));
-    }
-    all
-}
-
-/// Removes a Secret's values, also from the copy of it that kubectl keeps in an annotation.
-pub fn redact(secret: &mut Value) {
-    for field in ["data", "stringData"] {
-        secret
-            .get_mut(field)
-            .and_then(Value::as_object_mut)
-            .into_iter()
-            .flat_map(|it| it.values_mut())
-            .for_each(|it| *it = REDACTED.into());
-    }
-    if let Some(copy) =
-        secret.pointer_mut("/metadata/annotations").and_then(|it| it.get_mut(LAST_APPLIED))
-    {
-        let mut applied =
-            serde_json::from_str(copy.as_str().unwrap_or_default()).unwrap_or(json!({}));
-        redact(&mut applied);
-        *copy = applied.to_string().into();
-    }
 }
 
 fn claim(spec: &Field<'_>, old: Option<&Value>, warnings: &mut Vec<String>) -> Result<(), Bad> {
@@ -282,6 +279,9 @@ fn claim(spec: &Field<'_>, old: Option<&Value>, warnings: &mut Vec<String>) -> R
             "spec.accessModes: a volume is on one node, so all pods that use it run there"
                 .to_owned(),
         );
+    }
+    if spec.texts("accessModes")?.iter().any(|mode| mode == "ReadWriteOncePod") {
+        warnings.push("spec.accessModes: ReadWriteOncePod acts as ReadWriteOnce".to_owned());
     }
     let before = old.and_then(|old| claim_replication(&old["spec"]).ok().flatten());
     match (before, claim_replication(spec.value)?) {
@@ -315,11 +315,16 @@ pub fn claim_replication(spec: &Value) -> Result<Option<ReplicationRequest>, Bad
     let storage = &spec["resources"]["requests"]["storage"];
     let size = storage
         .as_str()
-        .and_then(super::container::quantity)
+        .and_then(quantity::parse)
         .or(storage.as_f64())
         .map(|bytes| SIZE_MIN.max(bytes as u64));
     let request = ReplicationRequest { copies: Some(2), min_copies: None, size };
     request.over(None).map(|_| Some(request)).map_err(|bad| {
         Bad::Invalid(format!("spec.resources.requests.storage: {}", bad.why.join("; ")))
     })
+}
+
+/// Whether the object would be valid as a new one.
+pub fn check_new(resource: Resource, namespace: &str, sent: &Value) -> Result<(), Bad> {
+    admit(resource, namespace, sent, None, None, (WallTime(0), 0)).map(drop)
 }

@@ -20,9 +20,7 @@ pub fn is_waiting(object: &Value) -> bool {
 
 pub fn set_waiting(object: &mut Value, waits: bool) {
     if waits != is_waiting(object) {
-        let is_last = !waits && super::entries(&object["metadata"]["annotations"]).count() == 1;
-        let annotations = (!is_last).then(|| json!({ WAITING: waits.then_some("true") }));
-        json_patch::merge(object, &json!({ "metadata": { "annotations": annotations } }));
+        super::annotate(object, WAITING, waits.then(|| "true".to_owned()));
     }
 }
 
@@ -132,7 +130,11 @@ fn for_containers(spec: &mut Value, job: &JobSpec, mut visit: impl FnMut(&mut Va
                 let task = if (list, at) == ("containers", 0) {
                     tasks(job).next()
                 } else {
-                    tasks(job).skip(1).find(|task| container["name"] == task.name)
+                    tasks(job).skip(1).find(|task| {
+                        container["name"]
+                            .as_str()
+                            .is_some_and(|name| super::pod::task_name(name) == task.name)
+                    })
                 };
                 if let Some(task) = task {
                     visit(container, task);
@@ -156,13 +158,16 @@ fn show_program(container: &mut Value, task: &TaskSpec) {
     let mut variables: Vec<_> = items(&container["env"]).cloned().collect();
     variables.retain(|variable| {
         !variable["value"].is_string()
-            || variable["name"].as_str().is_some_and(|name| task.env.contains_key(name))
+            || variable["name"].as_str().is_some_and(|name| {
+                task.env.contains_key(name)
+                    || task.pod.as_ref().is_some_and(|pod| pod.defines(name))
+            })
     });
     for (name, value) in &task.env {
         let now = json!({ "name": name, "value": escaped(value, task) });
         match variables.iter_mut().rfind(|variable| variable["name"] == *name) {
             Some(variable) if is_literal(&variable["value"]) => *variable = now,
-            None if container["envFrom"].is_null() => variables.push(now),
+            None if container["envFrom"].is_null() || task.pod.is_some() => variables.push(now),
             _ => {}
         }
     }

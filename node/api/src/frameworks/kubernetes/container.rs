@@ -1,26 +1,25 @@
 //! Translates one container of a pod into a task.
 
 mod environment;
+pub(super) mod files;
 mod probe;
 mod storage;
 
-use gossip_core::container::MountSpec;
-use gossip_core::health::HealthSpec;
-use gossip_core::object::Kind;
-use gossip_core::object_ref::ObjectRef;
+use gossip_core::pod::{Content, File, FsGroup, PodTask};
 use gossip_core::spec::{Program, TaskSpec};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::environment::Environment;
-use self::probe::probe;
 use self::storage::Storage;
+use super::machinery;
 use super::pod::Translation;
-use super::{entries, items, meta, value_name};
+use super::{entries, items};
 use crate::frameworks::health_check::HealthCheck;
 use crate::frameworks::json::{Bad, Field};
 
-const FIELDS: [&str; 22] = [
+const FIELDS: [&str; 23] = [
+    "lifecycle",
     "name",
     "image",
     "imagePullPolicy",
@@ -52,45 +51,11 @@ pub(super) struct Container {
     environment: Environment,
     storage: Storage,
     entrypoint: Option<Vec<String>>,
-    health: Option<HealthSpec>,
-    readiness: Option<HealthSpec>,
+    pub(super) pod: PodTask,
 }
 
-/// A quantity such as `500m`, `1.5Gi` or `1e6`, as a number.
-pub(super) fn quantity(text: &str) -> Option<f64> {
-    const SUFFIXES: [(&str, f64); 11] = [
-        ("Ki", 1024.0),
-        ("Mi", 1_048_576.0),
-        ("Gi", 1_073_741_824.0),
-        ("Ti", 1_099_511_627_776.0),
-        ("m", 1e-3),
-        ("k", 1e3),
-        ("M", 1e6),
-        ("G", 1e9),
-        ("T", 1e12),
-        ("u", 1e-6),
-        ("", 1.0),
-    ];
-    let (number, factor) =
-        SUFFIXES.iter().find_map(|(suffix, factor)| Some((text.strip_suffix(suffix)?, factor)))?;
-    number.parse::<f64>().ok().map(|it| it * factor).filter(|it| (0.0..1e18).contains(it))
-}
-
-fn keys(object: &Value) -> impl Iterator<Item = &String> {
-    entries(&object["data"]).chain(entries(&object["binaryData"])).map(|it| it.0)
-}
-
-/// Gives a task one key of a ConfigMap or Secret, as a variable or a file.
-fn grant(object: &Value, key: &str, target: String, env: bool) -> ObjectRef {
-    let kind = if object["kind"] == "Secret" { Kind::Secret } else { Kind::Config };
-    ObjectRef {
-        version: None,
-        access: None,
-        kind,
-        source: value_name(meta(object, "name"), key),
-        target,
-        env,
-    }
+fn quantity(text: &str) -> Option<f64> {
+    machinery::quantity::parse(text).filter(|number| (0.0..1e18).contains(number))
 }
 
 impl Container {
@@ -98,7 +63,6 @@ impl Container {
         context: &mut Translation<'_>,
         pod: &Field<'_>,
         field: &Field<'_>,
-        is_main: bool,
     ) -> Result<Self, Bad> {
         field.allow(&FIELDS)?;
         let mut it = Self::default();
@@ -118,26 +82,14 @@ impl Container {
         );
         it.set("interactive", field.flag("stdin")?);
         it.set("tty", field.flag("tty")?);
-        it.environment.read(context, field)?;
-        let expanded = |name| {
-            field
-                .texts(name)?
-                .iter()
-                .map(|word| it.environment.expand(word))
-                .collect::<Result<Vec<_>, Bad>>()
-        };
-        let (entrypoint, arguments) = (expanded("command")?, expanded("args")?);
-        if it.environment.on_node.keys().chain(it.environment.objects.keys()).any(|name| {
-            entrypoint
-                .iter()
-                .chain(&arguments)
-                .chain(it.environment.values.values())
-                .any(|it| it.contains(&format!("$({name})")))
-        }) {
-            return Err(field.invalid(
-                "$(NAME) cannot refer to a Secret or to a field of the \
-                running pod; let a shell expand $NAME",
-            ));
+        it.set("stop_signal", field.get("lifecycle")?.text("stopSignal")?);
+        it.environment = Environment::read(context, field)?;
+        let (mut entrypoint, mut arguments) = (field.texts("command")?, field.texts("args")?);
+        let words =
+            entrypoint.iter().chain(&arguments).map(|word| it.environment.expand(context, word));
+        match words.collect::<Result<Option<Vec<_>>, Bad>>()? {
+            Some(mut words) => (arguments, entrypoint) = (words.split_off(entrypoint.len()), words),
+            None => it.pod.expands_command = true,
         }
         it.entrypoint = Some(entrypoint).filter(|it| !it.is_empty());
         it.set("command", arguments);
@@ -146,47 +98,43 @@ impl Container {
         for mount in field.list("volumeMounts")? {
             it.storage.add(context, pod, &mount)?;
         }
-        if !is_main {
-            return field
-                .refuse(&["livenessProbe", "readinessProbe", "startupProbe"])
-                .map(|()| it)
-                .map_err(|bad| {
-                    Bad::Invalid(format!("{bad} (only the first container can have probes)"))
-                });
+        let is_covered = |mount: &Value| {
+            mount["mountPath"]
+                .as_str()
+                .is_some_and(|path| path.trim_end_matches('/') == files::ACCOUNT_PATH)
+        };
+        if context.mounts_token() && !items(&field.value["volumeMounts"]).any(is_covered) {
+            it.storage.files.push(files::account(context));
         }
-        let (mut live, startup) = (probe(field, "livenessProbe")?, probe(field, "startupProbe")?);
-        if let Some((live, startup)) = live.as_mut().zip(startup.as_ref()) {
-            live.start_period_ms = Some(
-                startup.start_period_ms.unwrap_or(0)
-                    + startup.interval_ms.unwrap_or(0) * u64::from(startup.retries.unwrap_or(0)),
-            );
+        let has_credentials = it.storage.files.iter().flat_map(|mount| &mount.files).any(|file| {
+            matches!(file, File::One { content: Content::Token | Content::Certificate, .. })
+        });
+        it.pod.account = has_credentials.then(|| context.account().to_owned());
+        for (name, default) in [
+            ("terminationMessagePath", "/dev/termination-log"),
+            ("terminationMessagePolicy", "File"),
+        ] {
+            if field.value[name] != default {
+                context.warn_of(field, &[name])?;
+            }
         }
-        if field.get("readinessProbe")?.integer::<u32>("initialDelaySeconds")? > Some(0) {
-            context.warn(
-                &field.get("readinessProbe")?.get("initialDelaySeconds")?,
-                "readiness is checked from the start",
-            );
-        }
-        // Kubernetes does not run an image's own health check.
-        it.health = live.or(Some(HealthCheck::disabled()));
-        it.readiness = probe(field, "readinessProbe")?
-            .or(startup)
-            .map(|it| HealthSpec { start_period_ms: None, ..it });
+        context.warn_of(field, &["resizePolicy"])?;
+        probe::read(context, field, &mut it.pod)?;
         Ok(it)
     }
 
-    pub(super) fn has_volume(&self) -> bool {
-        self.storage.mounts.iter().any(|it| matches!(it, MountSpec::Volume { .. }))
-    }
-
     pub(super) fn finish(&self, task: &mut TaskSpec) {
-        task.env.extend(self.environment.values.clone());
-        task.object_refs =
-            self.environment.objects.values().chain(&self.storage.files).cloned().collect();
-        (task.health, task.readiness) = (self.health.clone(), self.readiness.clone().map(Box::new));
+        task.env.extend(self.environment.literals.clone());
+        // Kubernetes does not run an image's own health check.
+        task.health = Some(HealthCheck::disabled());
+        task.pod = Some(Box::new(PodTask {
+            variables: self.environment.variables.clone(),
+            files: self.storage.files.clone(),
+            sub_paths: self.storage.sub_paths.clone(),
+            ..self.pod.clone()
+        }));
         if let Program::Container(it) = &mut task.run {
-            (it.entrypoint, it.replica_env) =
-                (self.entrypoint.clone(), self.environment.on_node.clone());
+            it.entrypoint.clone_from(&self.entrypoint);
             (it.mounts, it.provided) = (self.storage.mounts.clone(), self.storage.provided.clone());
         }
     }
@@ -241,6 +189,7 @@ impl Container {
             "seccompProfile",
             "fsGroup",
             "supplementalGroups",
+            "fsGroupChangePolicy",
         ])?;
         own.allow(&[
             "runAsUser",
@@ -258,10 +207,12 @@ impl Container {
         let (user, group) = (either("runAsUser")?.value.as_u64(), either("runAsGroup")?);
         match (user, either("runAsNonRoot")?) {
             (Some(0), field) if field.value == true => return Err(field.invalid("runAsUser is 0")),
-            (None, field) if field.value == true => context.warn(
-                &field,
-                "without runAsUser, the image's user is not checked; it is never root on the node",
-            ),
+            (None, field) if field.value == true => {
+                self.pod.refuses_root = true;
+                if group.is_set() {
+                    context.warn(&group, "it has no effect without runAsUser");
+                }
+            }
             (None, _) if group.is_set() => return Err(group.invalid("it needs runAsUser")),
             _ => {}
         }
@@ -277,12 +228,8 @@ impl Container {
                 .chain(shared.value.get("fsGroup"))
                 .collect::<Vec<_>>(),
         );
-        if shared.value.get("fsGroup").is_some() {
-            context.warn(
-                &shared.get("fsGroup")?,
-                "the group is added to the process, but the files of volumes keep their owners",
-            );
-        }
+        let on_root_mismatch = shared.text("fsGroupChangePolicy")? == Some("OnRootMismatch");
+        self.pod.fs_group = shared.integer("fsGroup")?.map(|gid| FsGroup { gid, on_root_mismatch });
         let mut options = Vec::from_iter(
             (own.flag("allowPrivilegeEscalation")? == Some(false)).then_some("no-new-privileges"),
         );

@@ -1,17 +1,49 @@
 //! Services and Ingresses, as entries and routes of the cluster network.
 
+mod write;
+
 use std::collections::BTreeMap;
 
 use gossip_core::container::{Route, Tls};
-use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 
+pub use self::write::complete;
 use super::{UID_LABEL, entries, items, meta, value_name};
 use crate::frameworks::json::{Bad, Field};
 
 /// Followed by a port's name, the label of a job that holds that port's number.
 pub(super) const PORT_LABEL: &str = "starling.kubernetes.port.";
+/// The label of a job that holds its pods' `subdomain`.
+pub const SUBDOMAIN_LABEL: &str = "starling.kubernetes.subdomain";
+
+/// An annotation is meant for an ingress controller if its prefix contains one of these.
+const CONTROLLERS: [&str; 12] = [
+    "ingress",
+    "nginx",
+    "traefik",
+    "haproxy",
+    "konghq",
+    "contour",
+    "apisix",
+    "cilium",
+    "zalando",
+    "gke",
+    "cert-manager",
+    "external-dns",
+];
+/// An annotation probably restricts access if its name contains one of these.
+const RESTRICTIONS: [&str; 9] = [
+    "auth",
+    "allow",
+    "deny",
+    "whitelist",
+    "source-range",
+    "middleware",
+    "plugin",
+    "jwt",
+    "snippet",
+];
 
 /// A port of a Service, with its target resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,77 +60,9 @@ fn number(value: &Value) -> Option<u16> {
     value.as_u64()?.try_into().ok().filter(|it| *it > 0)
 }
 
-/// Checks a Service and fills in its defaults.
-pub(super) fn complete(object: &mut Value, old: Option<&Value>) -> Result<(), Bad> {
-    let spec = Field::root(object).require("spec")?;
-    spec.allow(&[
-        "selector",
-        "ports",
-        "type",
-        "clusterIP",
-        "clusterIPs",
-        "sessionAffinity",
-        "ipFamilies",
-        "ipFamilyPolicy",
-        "internalTrafficPolicy",
-        "externalTrafficPolicy",
-    ])?;
-    spec.require("selector")?;
-    let (kind, given) = (
-        spec.text("type")?.unwrap_or("ClusterIP").to_owned(),
-        old.and_then(|it| it["spec"]["clusterIP"].as_str()),
-    );
-    let allowed: [(&str, &[&str]); 6] = [
-        ("type", &["ClusterIP", "NodePort", "LoadBalancer"]),
-        ("clusterIP", &["", "None", given.unwrap_or_default()]),
-        ("sessionAffinity", &["None"]),
-        ("ipFamilyPolicy", &["SingleStack", "PreferDualStack"]),
-        ("internalTrafficPolicy", &["Cluster"]),
-        ("externalTrafficPolicy", &["Cluster"]),
-    ];
-    for (field, values) in allowed {
-        if spec.text(field)?.is_some_and(|it| !values.contains(&it)) {
-            return Err(spec.get(field)?.invalid("this value is not supported"));
-        }
-    }
-    if spec.texts("ipFamilies")?.iter().any(|it| it != "IPv4") {
-        return Err(spec.get("ipFamilies")?.invalid("only IPv4 is supported"));
-    }
-    for port in spec.list("ports")? {
-        let is_sound = ["port", "nodePort", "targetPort"].iter().all(|it| {
-            port.value[it].is_string()
-                || port.value[it].is_null()
-                || number(&port.value[it]).is_some()
-        });
-        if !is_sound
-            || port.value["port"].is_null()
-            || port.text("protocol")?.is_some_and(|it| it != "TCP" && it != "UDP")
-        {
-            return Err(
-                port.invalid("it needs port numbers from 1 to 65535, and the protocol TCP or UDP")
-            );
-        }
-    }
-    let (uid, spec) = (meta(object, "uid").to_owned(), &mut object["spec"]);
-    if spec["clusterIP"] != "None" {
-        spec.as_object_mut()
-            .into_iter()
-            .for_each(|it| it.retain(|key, _| !key.starts_with("clusterIP")));
-    }
-    for port in spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
-        let [high, low, ..] =
-            *ContentHash::of(format!("{uid}{}", port["port"]).as_bytes()).as_bytes();
-        let node_port = (kind == "NodePort")
-            .then(|| ("nodePort", (30_000 + u16::from_be_bytes([high, low]) % 2768).into()));
-        for (field, value) in [("protocol", "TCP".into()), ("targetPort", port["port"].clone())]
-            .into_iter()
-            .chain(node_port)
-        {
-            port.as_object_mut().map(|it| it.entry(field).or_insert(value));
-        }
-    }
-    (spec["type"], spec["sessionAffinity"]) = (kind.into(), "None".into());
-    Ok(())
+/// The number of a container port, from the labels of the pod's job.
+pub(super) fn named_port(job_labels: &BTreeMap<String, String>, name: &str) -> Option<u16> {
+    job_labels.get(&format!("{PORT_LABEL}{name}"))?.parse().ok()
 }
 
 /// What the cluster network needs of a Service.
@@ -107,6 +71,7 @@ pub struct Endpoint {
     /// An RFC 3339 time. The older of two Services gets a port that both ask for.
     pub created: String,
     pub is_headless: bool,
+    pub publishes_not_ready: bool,
     namespace: String,
     selector: BTreeMap<String, String>,
     /// Each with the name of its target, if that is no number.
@@ -133,6 +98,7 @@ impl Endpoint {
         Self {
             created: meta(service, "creationTimestamp").to_owned(),
             is_headless: spec["clusterIP"] == "None",
+            publishes_not_ready: spec["publishNotReadyAddresses"] == true,
             namespace: meta(service, "namespace").to_owned(),
             selector: entries(&spec["selector"])
                 .filter_map(|(key, value)| Some((key.clone(), text(value)?)))
@@ -143,15 +109,18 @@ impl Endpoint {
 
     /// Whether it leads to the pods of a job.
     pub fn selects(&self, job: &JobSpec) -> bool {
-        job.namespace == self.namespace
-            && job.labels.contains_key(UID_LABEL)
+        job.labels.contains_key(UID_LABEL) && self.selects_pod(&job.namespace, &job.labels)
+    }
+
+    pub fn selects_pod(&self, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
+        namespace == self.namespace
             && !self.selector.is_empty()
-            && self.selector.iter().all(|(key, value)| job.labels.get(key) == Some(value))
+            && self.selector.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
     /// `labels` are those of a job that it selects. They resolve the names of target ports.
     pub fn ports(&self, labels: Option<&BTreeMap<String, String>>) -> Vec<Port> {
-        let named = |name: &String| labels?.get(&format!("{PORT_LABEL}{name}"))?.parse().ok();
+        let named = |name: &String| named_port(labels?, name);
         let resolve = |(port, target): &(Port, Option<String>)| Port {
             target: target.as_ref().and_then(named).unwrap_or(port.target),
             ..port.clone()
@@ -171,7 +140,7 @@ pub struct Rule {
 
 pub fn routes(ingress: &Value) -> Result<Vec<Rule>, Bad> {
     let spec = Field::root(ingress).require("spec")?;
-    let rule = |host: &str, path: &str, backend: Field<'_>| {
+    let rule = |host: &str, path: &str, backend: Field<'_>| -> Result<Rule, Bad> {
         backend.allow(&["service"])?;
         let (service, covers) =
             (backend.require("service")?, |tls: &&Value| items(&tls["hosts"]).any(|it| it == host));
@@ -190,18 +159,68 @@ pub fn routes(ingress: &Value) -> Result<Vec<Rule>, Bad> {
     let mut all = Vec::new();
     for host in spec.list("rules")? {
         for path in host.get("http")?.list("paths")? {
-            if path.text("pathType")? == Some("Exact") {
-                return Err(path.get("pathType")?.invalid("only Prefix is supported"));
+            let text = path.text("path")?.unwrap_or("/");
+            if !text.is_empty() && !text.starts_with('/') {
+                return Err(path.get("path")?.invalid("it must start with a slash"));
             }
-            all.push(rule(
-                host.text("host")?.unwrap_or("*"),
-                path.text("path")?.unwrap_or("/"),
-                path.require("backend")?,
-            )?);
+            let name = host.text("host")?.filter(|name| !name.is_empty()).unwrap_or("*");
+            let mut found = rule(name, text, path.require("backend")?)?;
+            if path.text("pathType")? == Some("Exact") {
+                // A trailing slash is part of an exact path.
+                (found.route.is_exact, found.route.path) = (true, text.to_owned());
+                found.route.check().map_err(|why| path.invalid(why))?;
+            }
+            all.push(found);
         }
     }
     if let Some(backend) = Some(spec.get("defaultBackend")?).filter(Field::is_set) {
         all.push(rule("*", "/", backend)?);
     }
     Ok(all)
+}
+
+/// Names the class and the controller annotations of an Ingress, which have no effect.
+pub fn ingress_warnings(ingress: &Value) -> Vec<String> {
+    let mentions = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(*word));
+    let mut warnings = Vec::new();
+    for (key, _) in entries(&ingress["metadata"]["annotations"]) {
+        let Some((prefix, name)) = key.split_once('/') else { continue };
+        let is_legacy =
+            key.starts_with("kubernetes.io/ingress.") || key == "kubernetes.io/tls-acme";
+        if is_legacy || mentions(prefix, &CONTROLLERS) || name.starts_with("auth-") {
+            let risk = if mentions(name, &RESTRICTIONS) {
+                "; the routes are open to every client, without authentication"
+            } else {
+                ""
+            };
+            warnings.push(format!("metadata.annotations[{key}]: it has no effect{risk}"));
+        }
+    }
+    if ingress["spec"]["ingressClassName"].as_str().is_some_and(|class| !class.is_empty()) {
+        let why = "this field has no effect; the built-in proxy serves every Ingress";
+        warnings.push(format!("spec.ingressClassName: {why}"));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_controller_annotations_and_the_class_get_warnings() {
+        let annotations = json!({
+            "kubectl.kubernetes.io/last-applied-configuration": "{}",
+            "meta.helm.sh/release-name": "web",
+            "nginx.ingress.kubernetes.io/auth-type": "basic",
+        });
+        let warnings = ingress_warnings(&json!({
+            "metadata": { "annotations": annotations },
+            "spec": { "ingressClassName": "nginx" },
+        }));
+        assert_eq!(warnings.len(), 2);
+        assert!(warnings[0].contains("auth-type") && warnings[0].ends_with("authentication"));
+    }
 }

@@ -1,7 +1,12 @@
 //! Derives the objects that clients see from the stored ones and the state of their jobs.
 
+mod endpoints;
+mod events;
 mod nodes;
+mod pods;
+mod revisions;
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,17 +14,24 @@ use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
 use serde_json::{Value, json};
 use starling_core::view::volume_views::VolumeView;
-use starling_core::view::{EndCause, JobState, NodeView, TaskState, TaskView};
+use starling_core::view::{JobState, NodeView, TaskState};
 
-use super::workloads::{JOB_NAME_LABEL, template, translate};
+pub use self::events::event;
+pub use self::nodes::node_change;
+pub use self::pods::placement;
+use super::admission::LOCAL_CLASS;
+use super::notes::{Notes, REVISION};
+use super::stateful::{self, Members};
+use super::workloads::{JOB_NAME_LABEL, translate};
 use super::{
-    COMPLETIONS_ANNOTATION, Resource, TASK_ANNOTATION, applied, entries, items, meta, services,
+    COMPLETIONS_ANNOTATION, Resource, annotate, applied, budgets, items, labels, meta, pod, rbac,
     uid_of,
 };
 use crate::frameworks::document::Document;
 use crate::frameworks::inventory::{Instance, Workload};
 use crate::network::ServiceView;
 use crate::times::timestamp;
+use crate::volumes::replication::STORAGE_CLASS;
 
 /// A `resourceVersion` is the document's version times this, plus a hash of the whole object.
 pub const VERSION_UNIT: u64 = 1_000_000_000;
@@ -36,6 +48,9 @@ pub struct Snapshot {
     pub volumes: Vec<VolumeView>,
     pub services: Vec<ServiceView>,
     pub floating: Vec<std::net::Ipv4Addr>,
+    pub now: WallTime,
+    /// The namespace that was read, if it was only one.
+    pub namespace: Option<String>,
 }
 
 impl Snapshot {
@@ -55,7 +70,18 @@ impl Snapshot {
     }
 
     fn load_balancer(&self, is_public: bool) -> Value {
-        let addresses: Vec<_> = self.floating.iter().map(|ip| json!({ "ip": ip })).collect();
+        let nodes = self
+            .nodes
+            .iter()
+            .filter(|node| self.floating.is_empty() && node.is_reachable())
+            .filter_map(nodes::address);
+        let addresses: Vec<_> = self
+            .floating
+            .iter()
+            .map(|ip| (*ip).into())
+            .chain(nodes)
+            .map(|ip: std::net::IpAddr| json!({ "ip": ip }))
+            .collect();
         match is_public && !addresses.is_empty() {
             true => json!({ "loadBalancer": { "ingress": addresses } }),
             false => json!({ "loadBalancer": {} }),
@@ -80,89 +106,160 @@ impl Snapshot {
     }
 
     pub fn list(&self, resource: Resource) -> Vec<Value> {
+        let pods = LazyCell::new(|| self.list(Resource::Pod));
         let mut all: Vec<_> =
-            self.stored(resource).map(|it| self.with_status(resource, it)).collect();
-        let owners = [Resource::Deployment, Resource::DaemonSet, Resource::Job]
-            .into_iter()
-            .flat_map(|it| self.stored(it));
+            self.stored(resource).map(|document| self.shown(resource, document, &pods)).collect();
+        let own_pods = |document: &Document| {
+            self.job_of(&document.value)
+                .map(|job| pods::of_workload(&applied::of(&document.value, &job.spec), job))
+                .unwrap_or_default()
+        };
+        let wanted = |document: &Document| {
+            applied::shown(&document.value, self.job_of(&document.value).map(|job| &job.spec))
+        };
+        let of = |resources: &'static [Resource]| {
+            resources.iter().flat_map(|resource| self.stored(*resource))
+        };
         let derived: Vec<_> = match resource {
             Resource::Pod => {
-                let own = owners.filter_map(|it| {
-                    let job = self.job_of(&it.value)?;
-                    Some((applied::of(&it.value, &job.spec), job))
-                });
-                own.chain(self.runs()).flat_map(|(owner, job)| pods_of(&owner, job)).collect()
-            }
-            Resource::Job => {
-                self.runs().map(|(object, job)| with(object, job_status(job))).collect()
-            }
-            Resource::EndpointSlice => {
-                let pods = self.list(Resource::Pod);
-                self.stored(Resource::Service).map(|it| self.endpoints(it, &pods)).collect()
-            }
-            Resource::Node => self.nodes.iter().map(nodes::node).collect(),
-            Resource::Namespace => {
-                let used: std::collections::BTreeSet<_> = self
-                    .documents
-                    .iter()
-                    .map(|it| it.namespace.as_str())
-                    .chain(["default"])
-                    .collect();
-                let implied =
-                    used.into_iter().filter(|name| all.iter().all(|it| meta(it, "name") != *name));
-                implied
-                    .map(|name| {
-                        json!({
-                            "apiVersion": "v1",
-                            "kind": "Namespace",
-                            "metadata": { "name": name, "uid": uid_of(name) },
-                            "status": { "phase": "Active" },
-                        })
-                    })
+                let runs = self.runs().flat_map(|(owner, job)| pods::of_workload(&owner, job));
+                of(&[Resource::Deployment, Resource::DaemonSet, Resource::Job])
+                    .flat_map(own_pods)
+                    .chain(runs)
+                    .map(|pod| self.with_host(pod))
                     .collect()
             }
-            _ => Vec::new(),
+            Resource::Job => self
+                .runs()
+                .map(|(object, job)| with(object.clone(), job_status(&object, job)))
+                .collect(),
+            Resource::Endpoints | Resource::EndpointSlice => of(&[Resource::Service])
+                .map(|service| endpoints::of(resource, &service.value, &pods))
+                .collect(),
+            Resource::ReplicaSet => of(&[Resource::Deployment])
+                .flat_map(|owner| revisions::replica_sets(&wanted(owner), &own_pods(owner)))
+                .collect(),
+            Resource::ControllerRevision => of(&[Resource::StatefulSet, Resource::DaemonSet])
+                .flat_map(|owner| revisions::controller_revisions(&wanted(owner)))
+                .collect(),
+            Resource::Event => {
+                [Resource::Pod, Resource::Deployment, Resource::DaemonSet, Resource::Job]
+                    .into_iter()
+                    .flat_map(|about| self.list(about))
+                    .flat_map(|object| events::of(&object))
+                    .collect()
+            }
+            Resource::Node => self.nodes.iter().map(nodes::node).collect(),
+            _ => self
+                .implied(resource)
+                .into_iter()
+                .filter(|implied| {
+                    all.iter().all(|stored| {
+                        ["name", "namespace"]
+                            .iter()
+                            .any(|field| meta(stored, field) != meta(implied, field))
+                    })
+                })
+                .collect(),
         };
-        all.extend(derived.into_iter().map(|it| versioned(it, 1)));
+        all.extend(derived.into_iter().map(|object| versioned(object, 1)));
         all.sort_by(|a, b| {
             (meta(a, "namespace"), meta(a, "name")).cmp(&(meta(b, "namespace"), meta(b, "name")))
         });
         all
     }
 
-    /// The EndpointSlice of a Service.
-    fn endpoints(&self, document: &Document, pods: &[Value]) -> Value {
-        let (service, name) = (&document.value, meta(&document.value, "name"));
-        let wanted = services::Endpoint::of(service);
-        let job = self.workloads.values().flatten().find(|job| wanted.selects(&job.spec));
-        let port = |it: services::Port| json!({ "name": it.name.unwrap_or_default(), "port": it.target, "protocol": if it.udp { "UDP" } else { "TCP" } });
-        let ports = wanted.ports(job.map(|it| &it.spec.labels)).into_iter().map(port);
-        let is_selected = |pod: &&Value| {
-            let mut selector = entries(&service["spec"]["selector"]);
-            job.is_some()
-                && meta(pod, "namespace") == document.namespace
-                && pod["status"]["podIP"].is_string()
-                && selector.all(|(key, it)| pod["metadata"]["labels"][key] == *it)
+    /// The objects that exist without being stored.
+    fn implied(&self, resource: Resource) -> Vec<Value> {
+        let object = |name: &str, namespace: Option<&str>, mut rest: Value| {
+            let (names, uid) = (
+                resource.names(),
+                uid_of(
+                    &namespace
+                        .map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}")),
+                ),
+            );
+            let metadata = json!({ "name": name, "namespace": namespace, "uid": uid });
+            json_patch::merge(
+                &mut rest,
+                &json!({ "apiVersion": names.api_version, "kind": names.kind, "metadata": metadata }),
+            );
+            rest
         };
-        let endpoint = |pod: &Value| {
-            let is_ready =
-                items(&pod["status"]["conditions"]).any(|it| *it == condition("Ready", true));
-            json!({
-                "addresses": [pod["status"]["podIP"]],
-                "conditions": { "ready": is_ready },
-                "targetRef": { "kind": "Pod", "name": meta(pod, "name") },
-            })
+        match resource {
+            Resource::Namespace => {
+                let used: std::collections::BTreeSet<_> = self
+                    .documents
+                    .iter()
+                    .map(|document| document.namespace.as_str())
+                    .chain(["default"])
+                    .collect();
+                used.into_iter()
+                    .filter(|name| !name.is_empty())
+                    .map(|name| object(name, None, json!({ "status": { "phase": "Active" } })))
+                    .collect()
+            }
+            Resource::ServiceAccount => Vec::from_iter(
+                self.namespace
+                    .as_deref()
+                    .map(|namespace| object("default", Some(namespace), json!({}))),
+            ),
+            Resource::ClusterRole => rbac::BUILT_IN
+                .into_iter()
+                .filter_map(|name| Some(object(name, None, rbac::built_in(name)?)))
+                .collect(),
+            Resource::StorageClass => [LOCAL_CLASS, STORAGE_CLASS]
+                .map(|name| {
+                    object(
+                        name,
+                        None,
+                        json!({ "provisioner": "starling", "reclaimPolicy": "Delete" }),
+                    )
+                })
+                .into(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Adds the address of its node, which is also that of a pod in the host's network.
+    fn with_host(&self, mut pod: Value) -> Value {
+        if let Some(ip) = self
+            .nodes
+            .iter()
+            .find(|node| pod["spec"]["nodeName"] == node.name)
+            .and_then(nodes::address)
+        {
+            pod["status"]["hostIP"] = json!(ip);
+            if pod["spec"]["hostNetwork"] == true {
+                pod["status"]["podIP"] = json!(ip);
+            }
+        }
+        pod
+    }
+
+    fn budget_status(&self, object: &Value, pods: &[Value]) -> Value {
+        let budget = budgets::of(object);
+        let selects = |owner: &Value, pod: &Value| {
+            meta(owner, "namespace") == meta(object, "namespace")
+                && budget.as_ref().is_some_and(|budget| budget.selector.matches(&labels(pod)))
         };
-        let identity = format!("{} endpoints", meta(service, "uid"));
-        let mut metadata = child(service, name, &identity, document.updated);
-        metadata["labels"] = json!({ "kubernetes.io/service-name": name });
+        let own: Vec<_> = pods.iter().filter(|pod| selects(pod, pod)).collect();
+        // A StatefulSet has no object for a pod that it is about to replace.
+        let sets = self
+            .stored(Resource::StatefulSet)
+            .map(|set| &set.value)
+            .filter(|set| selects(set, &set["spec"]["template"]));
+        let wanted = sets.flat_map(stateful::ordinals).count()
+            + own.iter().filter(|pod| stateful::owner_of(pod).is_none()).count();
+        let (expected, healthy) =
+            (wanted.max(own.len()) as u32, own.iter().filter(|pod| is_ready(pod)).count() as u32);
+        let desired = budget.map_or(0, |budget| budget.desired(expected));
         json!({
-            "apiVersion": "discovery.k8s.io/v1",
-            "kind": "EndpointSlice",
-            "metadata": metadata,
-            "addressType": "IPv4",
-            "ports": ports.collect::<Vec<_>>(),
-            "endpoints": pods.iter().filter(is_selected).map(endpoint).collect::<Vec<_>>(),
+            "observedGeneration": object["metadata"]["generation"],
+            "expectedPods": expected,
+            "currentHealthy": healthy,
+            "desiredHealthy": desired,
+            "disruptionsAllowed": healthy.saturating_sub(desired),
         })
     }
 
@@ -171,11 +268,7 @@ impl Snapshot {
         self.stored(Resource::CronJob).flat_map(|document| {
             let parent = &document.value;
             self.jobs_of(parent).filter_map(move |job| {
-                let name = format!(
-                    "{}-{}",
-                    meta(parent, "name"),
-                    job.spec.run_of.as_ref()?.due.0 / 60_000
-                );
+                let name = job.spec.run_of.map(|_| pod::prefix(parent, &job.spec))?;
                 let mut spec =
                     applied::of(parent, &job.spec)["spec"]["jobTemplate"]["spec"].clone();
                 json_patch::merge(
@@ -187,7 +280,12 @@ impl Snapshot {
                         },
                     }),
                 );
-                let metadata = child(parent, &name, &job.view.id.to_string(), job.view.submitted);
+                let metadata = child(
+                    parent,
+                    &name,
+                    &uid_of(&job.view.id.to_string()),
+                    Some(job.view.submitted),
+                );
                 Some((
                     json!({
                         "apiVersion": "batch/v1",
@@ -202,8 +300,25 @@ impl Snapshot {
     }
 
     pub fn with_status(&self, resource: Resource, document: &Document) -> Value {
+        self.shown(resource, document, &LazyCell::new(|| self.list(Resource::Pod)))
+    }
+
+    fn shown(
+        &self,
+        resource: Resource,
+        document: &Document,
+        pods: &dyn std::ops::Deref<Target = Vec<Value>>,
+    ) -> Value {
         let job = self.job_of(&document.value);
         let mut object = applied::shown(&document.value, job.map(|job| &job.spec));
+        Notes::hide(&mut object);
+        if resource == Resource::Deployment {
+            annotate(
+                &mut object,
+                REVISION,
+                Some(Notes::of(&document.value).revision().to_string()),
+            );
+        }
         let (name, namespace) = (meta(&document.value, "name"), document.namespace.as_str());
         let no_job = || {
             let missing = translate(resource, &document.value, &self.in_namespace(namespace))
@@ -218,11 +333,11 @@ impl Snapshot {
             (Resource::Pod, job) => {
                 let task = job.and_then(|it| it.tasks.last());
                 return versioned(
-                    pod(
+                    self.with_host(pods::with_status(
                         object,
                         job.zip(task),
                         &if job.is_none() { no_job() } else { String::new() },
-                    ),
+                    )),
                     document.version.counter,
                 );
             }
@@ -233,11 +348,12 @@ impl Snapshot {
                         .as_u64()
                         .map(|number| number.saturating_sub(1))
                         .into();
+                    status["conditions"] = json!([waiting(&no_job())]);
                 }
                 status
             }
             (Resource::Job, Some(job)) => {
-                restored_status(&object, job).unwrap_or_else(|| job_status(job))
+                restored_status(&object, job).unwrap_or_else(|| job_status(&object, job))
             }
             (Resource::CronJob, Some(_)) => {
                 json!({
@@ -248,16 +364,20 @@ impl Snapshot {
                 })
             }
             (Resource::Deployment | Resource::DaemonSet | Resource::Job, None) => {
-                json!({
-                    "conditions": [
-                        {
-                            "type": "Progressing",
-                            "status": "False",
-                            "reason": "Waiting",
-                            "message": no_job(),
-                        },
-                    ],
-                })
+                let mut status = json!({ "conditions": [waiting(&no_job())] });
+                // Clients require these fields.
+                for count in [
+                    "currentNumberScheduled",
+                    "desiredNumberScheduled",
+                    "numberMisscheduled",
+                    "numberReady",
+                ]
+                .into_iter()
+                .filter(|_| resource == Resource::DaemonSet)
+                {
+                    status[count] = 0.into();
+                }
+                status
             }
             (Resource::Claim, _) => {
                 let volume =
@@ -275,6 +395,7 @@ impl Snapshot {
                 json!({
                     "phase": phase,
                     "accessModes": object["spec"]["accessModes"],
+                    "capacity": (phase == "Bound").then_some(&object["spec"]["resources"]["requests"]),
                 })
             }
             (Resource::Service, _) => {
@@ -289,7 +410,9 @@ impl Snapshot {
                 }
                 self.load_balancer(object["spec"]["type"] == "LoadBalancer")
             }
-            (Resource::Ingress, _) if !self.floating.is_empty() => self.load_balancer(true),
+            (Resource::StatefulSet, _) => Members::of(&document.value, pods, self.now).status(),
+            (Resource::DisruptionBudget, _) => self.budget_status(&object, pods),
+            (Resource::Ingress, _) => self.load_balancer(true),
             (Resource::Namespace, _) => json!({ "phase": "Active" }),
             _ => Value::Null,
         };
@@ -313,191 +436,39 @@ fn versioned(mut object: Value, version: u64) -> Value {
     object
 }
 
-fn child(owner: &Value, name: &str, identity: &str, created: WallTime) -> Value {
-    let reference = json!({
+pub(super) fn owner_reference(owner: &Value) -> Value {
+    json!({
         "apiVersion": owner["apiVersion"],
         "kind": owner["kind"],
         "name": meta(owner, "name"),
         "uid": meta(owner, "uid"),
         "controller": true,
-    });
+    })
+}
+
+/// The metadata of a derived object. By default it is as old as its owner.
+fn child(owner: &Value, name: &str, uid: &str, created: Option<WallTime>) -> Value {
+    let created = created.map_or_else(|| meta(owner, "creationTimestamp").to_owned(), timestamp);
     json!({
         "name": name,
         "namespace": meta(owner, "namespace"),
-        "uid": uid_of(identity),
-        "creationTimestamp": timestamp(created),
-        "ownerReferences": [reference],
+        "uid": uid,
+        "creationTimestamp": created,
+        "ownerReferences": [owner_reference(owner)],
     })
+}
+
+pub fn is_ready(pod: &Value) -> bool {
+    items(&pod["status"]["conditions"])
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+fn waiting(why: &str) -> Value {
+    json!({ "type": "Progressing", "status": "False", "reason": "Waiting", "message": why })
 }
 
 fn condition(kind: &str, holds: bool) -> Value {
     json!({ "type": kind, "status": if holds { "True" } else { "False" } })
-}
-
-/// One pod for each replica, named `OWNER-INDEX`.
-fn pods_of(owner: &Value, job: &Workload) -> Vec<Value> {
-    let is_service = job.spec.kind == gossip_core::spec::JobKind::Service;
-    let tasks = job.tasks.iter().filter(|it| {
-        !((is_service && it.view.ended) || (job.spec.global && it.view.node.is_none()))
-    });
-    let newest: BTreeMap<_, _> = tasks.map(|it| (it.view.slot.index, it)).collect();
-    let one = |(index, task): (u32, &Instance)| {
-        let older = task.older.as_ref().map(|older| applied::of(owner, older));
-        let owner = older.as_ref().unwrap_or(owner);
-        let identity = format!(
-            "{} {index} {} {}",
-            job.view.id,
-            task.view.tender,
-            if is_service { task.view.restarts } else { 0 }
-        );
-        let mut metadata = child(
-            owner,
-            &format!("{}-{index}", meta(owner, "name")),
-            &identity,
-            if is_service { task.view.since } else { job.view.submitted },
-        );
-        for field in ["labels", "annotations"] {
-            metadata[field] = entries(&template(owner)["metadata"][field])
-                .map(|(key, it)| (key.clone(), it.clone()))
-                .collect();
-        }
-        pod(
-            json!({
-                "apiVersion": "v1",
-                "kind": "Pod",
-                "metadata": metadata,
-                "spec": template(owner)["spec"],
-            }),
-            Some((job, task)),
-            "",
-        )
-    };
-    newest.into_iter().map(one).collect()
-}
-
-/// Adds the status of its task to a pod. `why` says why it has none.
-fn pod(mut object: Value, placed: Option<(&Workload, &Instance)>, why: &str) -> Value {
-    let waiting = |reason: &str, message: &str| {
-        json!({
-            "waiting": { "reason": reason, "message": message },
-        })
-    };
-    let (phase, state) = match placed {
-        None => ("Pending", waiting("CreateContainerConfigError", why)),
-        Some((job, Instance { view, .. })) => {
-            let ended = |code: i32, reason: &str| {
-                json!({
-                    "terminated": {
-                        "exitCode": code,
-                        "reason": reason,
-                        "message": view.detail,
-                        "finishedAt": timestamp(view.since),
-                    },
-                })
-            };
-            match (view.state, view.exit_code.filter(|_| view.ended)) {
-                (TaskState::Lost, _) if job.spec.reruns == Some(0) => {
-                    ("Failed", ended(137, "NodeLost"))
-                }
-                (TaskState::Lost, None) => ("Unknown", waiting("NodeLost", &view.detail)),
-                (_, Some(0)) => ("Succeeded", ended(0, "Completed")),
-                (_, Some(code)) => (
-                    "Failed",
-                    ended(
-                        code,
-                        if view.cause == Some(EndCause::OutOfMemory) {
-                            "OOMKilled"
-                        } else {
-                            "Error"
-                        },
-                    ),
-                ),
-                (TaskState::Pending, _) => ("Pending", waiting("Pending", &view.detail)),
-                (TaskState::Starting, _) => ("Pending", waiting("ContainerCreating", &view.detail)),
-                (TaskState::Restarting, _) if view.awaits_share => {
-                    ("Pending", waiting("ContainerCreating", &view.detail))
-                }
-                (TaskState::Restarting, _) => {
-                    ("Running", waiting("CrashLoopBackOff", &view.detail))
-                }
-                _ => ("Running", json!({ "running": { "startedAt": timestamp(view.since) } })),
-            }
-        }
-    };
-    let (task, is_running) = (placed.map(|it| it.1), state.get("running").is_some());
-    let failed_init = task.and_then(|it| failed_init(&object, &it.view));
-    let (is_ready, has_started) =
-        (is_running && task.is_some_and(|it| it.is_ready), is_running || phase == "Succeeded");
-    let status = |container: &Value, state: &Value| {
-        json!({
-            "name": container["name"],
-            "image": container["image"],
-            "imageID": "",
-            "ready": is_ready,
-            "started": state.get("running").is_some(),
-            "restartCount": task.map_or(0, |it| it.view.restarts),
-            "state": state,
-        })
-    };
-    let done = json!({ "terminated": { "exitCode": 0, "reason": "Completed" } });
-    let blocked = waiting("PodInitializing", "");
-    let has_started = has_started
-        || (failed_init.is_none() && task.is_some_and(|it| it.view.exit_code.is_some()));
-    let init = items(&object["spec"]["initContainers"]).enumerate().map(|(at, it)| {
-        let is_sidecar = it["restartPolicy"] == "Always";
-        let own = match failed_init {
-            Some(failed) if at == failed => &state,
-            Some(failed) if at < failed && !is_sidecar => &done,
-            _ if !has_started => &blocked,
-            _ if is_sidecar => &state,
-            _ => &done,
-        };
-        status(it, own)
-    });
-    let main = if failed_init.is_some() { &blocked } else { &state };
-    let node = task.filter(|it| it.view.node.is_some()).map(|it| &it.view.node_name);
-    let address = task.and_then(|it| it.address);
-    let patch = json!({
-        "metadata": {
-            "annotations": task.map(|it| json!({ TASK_ANNOTATION: placement(it) }))
-                .unwrap_or(json!({})),
-        },
-        "spec": {
-            "nodeName": node.map(|it| json!(it)).or(object["spec"].get("nodeName").cloned()),
-        },
-        "status": {
-            "phase": phase,
-            "conditions": [
-                condition("PodScheduled", node.is_some()),
-                condition("Initialized", has_started),
-                condition("ContainersReady", is_ready),
-                condition("Ready", is_ready),
-            ],
-            "podIP": address,
-            "podIPs": address.map(|it| [json!({ "ip": it })]),
-            "startTime": placed.map(|it| timestamp(it.0.view.submitted)),
-            "initContainerStatuses": init.collect::<Vec<_>>(),
-            "containerStatuses": items(&object["spec"]["containers"])
-                .map(|it| status(it, main))
-                .collect::<Vec<_>>(),
-        },
-    });
-    json_patch::merge(&mut object, &patch);
-    object
-}
-
-/// Names this task alone, and not those that have its slot before or after it.
-fn placement(task: &Instance) -> String {
-    match task.view.node {
-        Some(_) => format!("{}@{:x}", task.reference(), task.view.tender),
-        None => task.reference(),
-    }
-}
-
-/// The position of the init container that kept the task from starting.
-fn failed_init(pod: &Value, task: &TaskView) -> Option<usize> {
-    let EndCause::InitContainerFailed { container } = task.cause.as_ref()? else { return None };
-    items(&pod["spec"]["initContainers"]).position(|init| init["name"] == *container)
 }
 
 fn rollout(object: &Value, job: &Workload) -> Value {
@@ -526,11 +497,13 @@ fn rollout(object: &Value, job: &Workload) -> Value {
         });
     }
     let stuck = job.view.updating.as_ref().filter(|it| it.stuck);
+    let is_done = [all, updated, ready] == [job.view.wanted as usize; 3];
+    let progress = if is_done { "NewReplicaSetAvailable" } else { "ReplicaSetUpdated" };
     let mut progressing = condition("Progressing", stuck.is_none());
     json_patch::merge(
         &mut progressing,
         &json!({
-            "reason": stuck.map(|_| "ProgressDeadlineExceeded"),
+            "reason": stuck.map_or(progress, |_| "ProgressDeadlineExceeded"),
             "message": stuck.map(|it| &it.waits_for),
         }),
     );
@@ -552,19 +525,40 @@ fn restored_status(object: &Value, job: &Workload) -> Option<Value> {
     Some(json!({ "succeeded": succeeded, "conditions": [condition("Complete", true)] }))
 }
 
-fn job_status(job: &Workload) -> Value {
+/// When a Job with this spec is stopped.
+pub fn deadline(spec: &Value, job: &Workload) -> Option<WallTime> {
+    Some(WallTime(
+        job.view
+            .submitted
+            .0
+            .saturating_add(spec["activeDeadlineSeconds"].as_u64()?.saturating_mul(1000)),
+    ))
+}
+
+fn job_status(object: &Value, job: &Workload) -> Value {
     let (view, last) = (&job.view, job.tasks.iter().map(|it| it.view.since).max());
     let end = match view.state {
         JobState::Succeeded => Some("Complete"),
         JobState::Failed | JobState::Stopped => Some("Failed"),
         JobState::Pending | JobState::Running | JobState::Scheduled => None,
     };
+    let mut conditions = Vec::from_iter(end.map(|kind| condition(kind, true)));
+    if let (Some("Failed"), [failed]) = (end, &mut conditions[..]) {
+        let (reason, message) = match (deadline(&object["spec"], job), view.state) {
+            (Some(end), state) if state == JobState::Stopped || last >= Some(end) => {
+                ("DeadlineExceeded", "The Job did not finish before its deadline")
+            }
+            (_, JobState::Stopped) => ("Stopped", "The job was stopped"),
+            _ => ("BackoffLimitExceeded", "A pod failed too often"),
+        };
+        (failed["reason"], failed["message"]) = (reason.into(), message.into());
+    }
     json!({
         "startTime": timestamp(view.submitted),
         "completionTime": last.filter(|_| end == Some("Complete")).map(timestamp),
         "active": view.running,
         "succeeded": view.succeeded,
         "failed": view.failed,
-        "conditions": Vec::from_iter(end.map(|it| condition(it, true))),
+        "conditions": conditions,
     })
 }

@@ -1,5 +1,6 @@
 //! Manifests, from their text to their jobs.
 
+use super::pod::released;
 use gossip_core::container::ReplicaField;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::JobKind;
@@ -40,7 +41,7 @@ fn job(object: &Value, others: &[&Value]) -> Result<Translated, Bad> {
     let resource = Resource::of_object(object).unwrap_or(Resource::Deployment);
     translate(
         resource,
-        &admission::admit(resource, "shop", object, None, (WallTime(0), 1))?.object,
+        &admission::admit(resource, "shop", object, None, None, (WallTime(0), 1))?.object,
         others,
     )
 }
@@ -59,6 +60,15 @@ fn a_deployment_becomes_a_service_once_its_config_map_exists() {
     });
     let Translated { spec, missing, warnings } = job(&web(), &[&settings]).expect("valid");
     assert_eq!((missing, warnings.len()), (None, 0));
+    assert!(
+        spec.pod().is_some_and(|pod| pod.has_sandbox && pod.expands_command && pod.defines("IP"))
+    );
+    assert_eq!(
+        spec,
+        job(&web(), &[]).expect("valid").spec,
+        "the job has no value of the ConfigMap"
+    );
+    let spec = released::convert(&spec, &[&settings]).expect("released agents ran it");
     let (group, main) = (&spec.groups[0], &spec.groups[0].tasks[0]);
     assert_eq!(
         (spec.reference().as_str(), spec.kind, group.count),
@@ -77,19 +87,7 @@ fn a_deployment_becomes_a_service_once_its_config_map_exists() {
 
 #[test]
 fn unknown_and_unsupported_fields_are_named() {
-    for (field, value) in [
-        ("replicaz", json!(1)),
-        (
-            "affinity",
-            json!({
-                "nodeAffinity": {
-                    "preferredDuringSchedulingIgnoredDuringExecution": [
-                        { "weight": 1, "preference": {} },
-                    ],
-                },
-            }),
-        ),
-    ] {
+    for (field, value) in [("replicaz", json!(1)), ("runtimeClassName", json!("gvisor"))] {
         let mut object = web();
         object["spec"]["template"]["spec"][field] = value;
         assert!(
@@ -111,38 +109,14 @@ fn a_stored_secret_has_no_value() {
         },
         "stringData": { "a": "hunter2" },
     });
-    let mut object = admission::admit(Resource::Secret, "shop", &sent, None, (WallTime(0), 1))
-        .expect("valid")
-        .object;
-    assert_eq!(admission::contents(&object), [("a".to_owned(), Some(b"hunter2".to_vec()))]);
-    admission::redact(&mut object);
+    let mut object =
+        admission::admit(Resource::Secret, "shop", &sent, None, None, (WallTime(0), 1))
+            .expect("valid")
+            .object;
+    assert_eq!(secrets::contents(&object), [("a".to_owned(), Some(b"hunter2".to_vec()))]);
+    secrets::redact(&mut object);
     assert!(["hunter2", "aHVudGVyMg"].iter().all(|it| !object.to_string().contains(it)));
-    assert_eq!(admission::contents(&object), [("a".to_owned(), None)]);
-}
-
-#[test]
-fn a_strategic_patch_merges_lists_by_key() {
-    let old = json!({
-        "containers": [{ "name": "a", "image": "1", "args": ["x"] }, { "name": "b" }],
-        "gone": 1,
-    });
-    let patch = json!({
-        "$setElementOrder/containers": [{ "name": "c" }, { "name": "a" }],
-        "containers": [
-            { "name": "a", "args": ["y"] },
-            { "name": "b", "$patch": "delete" },
-            { "name": "c" },
-        ],
-        "gone": null,
-    });
-    let new =
-        patch::apply("application/strategic-merge-patch+json", &old, patch.to_string().as_bytes());
-    assert_eq!(
-        new,
-        Some(Ok(
-            json!({ "containers": [{ "name": "c" }, { "name": "a", "image": "1", "args": ["y"] }] })
-        ))
-    );
+    assert_eq!(secrets::contents(&object), [("a".to_owned(), None)]);
 }
 
 #[test]

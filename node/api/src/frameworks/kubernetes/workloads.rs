@@ -1,55 +1,20 @@
 //! Translates Pods, Deployments, DaemonSets, Jobs and CronJobs into jobs.
 
+use gossip_core::schedule::{NEVER, Schedule};
 use gossip_core::slot::check_job_name;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::notes::Notes;
 use super::pod::{self, Translation};
-use super::{Resource, UID_LABEL, entries, meta, shortened};
+use super::{Resource, UID_LABEL, items, labels, meta, shortened, stateful};
 use crate::frameworks::json::{Bad, Field};
 
 /// The label that `kubectl logs job/NAME` selects by.
 pub(super) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 
-/// The label of a job that holds a hash of its template's annotations.
+/// The label of a job that holds a hash of its template's metadata.
 pub const TEMPLATE_LABEL: &str = "starling.kubernetes.template";
-
-/// Fills in the defaults that clients rely on.
-pub(super) fn complete(resource: Resource, object: &mut Value) -> Result<(), Bad> {
-    Field::root(object).require("spec")?;
-    let name = json!(meta(object, "name"));
-    let (mut defaults, is_rolling) = (json!({}), object["spec"]["strategy"]["type"] != "Recreate");
-    match resource {
-        Resource::Deployment if is_rolling => {
-            defaults = json!({
-                "replicas": 1,
-                "strategy": {
-                    "type": "RollingUpdate",
-                    "rollingUpdate": { "maxSurge": "25%", "maxUnavailable": "25%" },
-                },
-            })
-        }
-        Resource::Deployment => defaults = json!({ "replicas": 1 }),
-        Resource::DaemonSet => defaults = json!({ "updateStrategy": { "type": "RollingUpdate" } }),
-        Resource::Job => {
-            let labels = json!({ JOB_NAME_LABEL: name, "job-name": name });
-            defaults = json!({
-                "parallelism": 1,
-                "backoffLimit": 6,
-                "selector": { "matchLabels": { JOB_NAME_LABEL: name } },
-                "template": { "metadata": { "labels": labels } },
-            });
-        }
-        Resource::CronJob => defaults = json!({ "suspend": false, "concurrencyPolicy": "Forbid" }),
-        _ => {}
-    }
-    json_patch::merge(&mut defaults, &object["spec"]);
-    if !is_rolling {
-        defaults["strategy"] = json!({ "type": "Recreate" });
-    }
-    object["spec"] = defaults;
-    Ok(())
-}
 
 /// The job of an object, and what the object lacks.
 #[derive(Debug)]
@@ -68,11 +33,20 @@ pub fn template(object: &Value) -> &Value {
         .unwrap_or(object)
 }
 
-/// `others` are the objects of its namespace.
+/// The name of an object's job.
+pub fn job_name(object: &Value) -> String {
+    let name = Notes::of(object).job_name.unwrap_or_else(|| meta(object, "name").to_owned());
+    if check_job_name(&name).is_ok() { name } else { shortened(&name) }
+}
+
+/// `others` are the objects of its namespace. A StatefulSet gives the job of its first pod.
 pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Result<Translated, Bad> {
-    let (root, name) = (Field::root(object), meta(object, "name"));
+    if resource == Resource::StatefulSet {
+        return translate(Resource::Pod, &stateful::sample(object), others);
+    }
+    let root = Field::root(object);
     let (mut it, spec) = (Translation::new(object, others), root.require("spec")?);
-    it.set("name", if check_job_name(name).is_ok() { name.to_owned() } else { shortened(name) });
+    it.set("name", job_name(object));
     it.set("namespace", meta(object, "namespace"));
     let template = match resource {
         Resource::Deployment | Resource::DaemonSet => service(&mut it, &spec, resource)?,
@@ -88,30 +62,36 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
                 "failedJobsHistoryLimit",
                 "startingDeadlineSeconds",
             ])?;
-            it.warn_of(
-                &spec,
-                &[
-                    "successfulJobsHistoryLimit",
-                    "failedJobsHistoryLimit",
-                    "startingDeadlineSeconds",
-                ],
-            )?;
-            if spec.text("concurrencyPolicy")?.is_some_and(|it| it != "Forbid") {
-                it.warn(&spec.get("concurrencyPolicy")?, "runs never overlap, as with Forbid");
+            it.warn_of(&spec, &["startingDeadlineSeconds"])?;
+            it.warn_of(&spec.get("jobTemplate")?.get("metadata")?, &["labels", "annotations"])?;
+            for name in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
+                if spec.integer::<u32>(name)?.is_some_and(|limit| !(1..=10).contains(&limit)) {
+                    it.warn(&spec.get(name)?, "the latest run is always kept, and at most ten are");
+                }
             }
-            let schedule = spec.require("schedule")?.as_text()?;
-            it.set(
-                "cron",
-                if spec.flag("suspend")? == Some(true) {
-                    gossip_core::schedule::NEVER
-                } else {
-                    schedule
-                },
-            );
+            it.overlaps = spec.value["concurrencyPolicy"] == "Allow";
+            if spec.value["concurrencyPolicy"] == "Replace" {
+                it.warn(
+                    &spec.get("concurrencyPolicy")?,
+                    "a run waits for the one before, as with Forbid",
+                );
+            }
+            let field = spec.require("schedule")?;
+            let schedule = field.as_text()?;
+            // The job of a suspended CronJob has another schedule.
+            Schedule::new(schedule.to_owned(), None).check().map_err(|why| field.invalid(why))?;
+            it.set("cron", if spec.flag("suspend")? == Some(true) { NEVER } else { schedule });
             it.set("time_zone", spec.text("timeZone")?);
             batch(&mut it, &spec.require("jobTemplate")?.require("spec")?)?
         }
         _ => {
+            // Two pods must not have one identity. The rules for volumes already ensure that.
+            if stateful::owner_of(object).is_some()
+                && items(&spec.value["volumes"])
+                    .all(|volume| volume["persistentVolumeClaim"].is_null())
+            {
+                it.set("on_loss", "wait");
+            }
             match spec.text("restartPolicy")?.unwrap_or("Always") {
                 "Always" => it.set("replicas", 1),
                 // The client that created the pod replaces it if its node is lost.
@@ -127,13 +107,13 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         }
     };
     let mut done = pod::translate(it, &template.require("spec")?)?;
-    let labels = entries(&template.value["metadata"]["labels"])
-        .filter_map(|(key, it)| Some((key.clone(), it.as_str()?.to_owned())));
-    done.spec.labels.extend(labels.chain([(UID_LABEL.to_owned(), meta(object, "uid").to_owned())]));
-    if let Some(annotations) =
-        template.value["metadata"].get("annotations").filter(|_| resource != Resource::Pod)
-    {
-        done.spec.labels.insert(TEMPLATE_LABEL.to_owned(), super::uid_of(&annotations.to_string()));
+    done.spec.labels.extend(labels(template.value));
+    done.spec.labels.insert(UID_LABEL.to_owned(), meta(object, "uid").to_owned());
+    if resource != Resource::Pod {
+        done.spec.labels.insert(
+            TEMPLATE_LABEL.to_owned(),
+            super::uid_of(&template.value["metadata"].to_string()),
+        );
     }
     done.spec.update.canaries = (spec.flag("paused")? == Some(true)).then_some(0);
     if done.spec.labels.contains_key(CONTAINER_LABEL) {
@@ -159,17 +139,10 @@ fn service<'a>(
         "revisionHistoryLimit",
         "progressDeadlineSeconds",
     ])?;
-    it.warn_of(spec, &["revisionHistoryLimit", "progressDeadlineSeconds"])?;
-    let (template, selector) = (spec.require("template")?, spec.require("selector")?);
-    selector.allow(&["matchLabels"])?;
-    if entries(selector.require("matchLabels")?.value)
-        .any(|(key, value)| template.value["metadata"]["labels"][key] != *value)
-    {
-        return Err(selector.invalid("it does not match the template's labels"));
+    if spec.value["progressDeadlineSeconds"] != 600 {
+        it.warn_of(spec, &["progressDeadlineSeconds"])?;
     }
-    if template.require("spec")?.text("restartPolicy")?.is_some_and(|it| it != "Always") {
-        return Err(template.get("spec")?.get("restartPolicy")?.invalid("it must be Always"));
-    }
+    let template = spec.require("template")?;
     it.set(
         "update_monitor",
         spec.integer::<u32>("minReadySeconds")?.filter(|it| *it > 0).map(|it| format!("{it}s")),
@@ -195,8 +168,16 @@ fn service<'a>(
     };
     match (resource, strategy.text("type")?.unwrap_or("RollingUpdate")) {
         (Resource::DaemonSet, "RollingUpdate") => {
-            strategy.get("rollingUpdate")?.allow(&["maxUnavailable"])?;
+            if amount("maxSurge", f64::ceil)? > 0 {
+                it.warn_of(&strategy.get("rollingUpdate")?, &["maxSurge"])?;
+            }
             it.set("global", true);
+            if strategy.value["rollingUpdate"]["maxUnavailable"].is_string() {
+                it.warn(
+                    &strategy.get("rollingUpdate")?.get("maxUnavailable")?,
+                    "a percentage counts as one node; use a number",
+                );
+            }
             it.set("update_parallelism", amount("maxUnavailable", f64::ceil)?.max(1));
         }
         (Resource::Deployment, "Recreate") => {
@@ -223,8 +204,9 @@ fn batch<'a>(it: &mut Translation<'_>, spec: &Field<'a>) -> Result<Field<'a>, Ba
         "activeDeadlineSeconds",
         "completionMode",
         "ttlSecondsAfterFinished",
+        "podReplacementPolicy",
+        "manualSelector",
     ])?;
-    it.warn_of(spec, &["ttlSecondsAfterFinished"])?;
     if spec.text("completionMode")?.is_some_and(|it| it != "NonIndexed") {
         return Err(spec
             .get("completionMode")?

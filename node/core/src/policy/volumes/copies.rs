@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use gossip_core::id::NodeId;
+use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec, PROJECT_LABEL};
 use gossip_core::volume::{self, CopyState, Creator, VolumeCopy};
@@ -211,15 +211,19 @@ impl<'a> Volume<'a> {
     }
 
     fn is_used_on(&self, node: &NodeId) -> bool {
+        self.users_on(*node).next().is_some()
+    }
+
+    /// The jobs whose tasks mount the volume on a reachable node.
+    pub(crate) fn users_on(&self, node: NodeId) -> impl Iterator<Item = (JobId, &'a JobSpec)> {
         let state = self.cluster.state();
-        let mut claims = state.all_claims().filter(|(at, _)| *at == node);
-        !self.cluster.is_lost(node)
-            && claims.any(|(_, claim)| {
-                let spec = state.spec(&claim.generation.spec);
-                let spec = spec.filter(|it| it.namespace == self.namespace);
-                spec.and_then(|it| it.group(&claim.slot.group))
-                    .is_some_and(|it| names(it, self.name))
-            })
+        let claims =
+            state.all_claims().filter(move |(at, _)| **at == node && !self.cluster.is_lost(at));
+        claims.filter_map(|(_, claim)| {
+            let spec = state.spec(&claim.generation.spec)?;
+            (spec.namespace == self.namespace && names(spec.group(&claim.slot.group)?, self.name))
+                .then_some((claim.slot.job, spec))
+        })
     }
 
     /// The copy that the slot must use. `None` if it may create one.

@@ -271,9 +271,16 @@ pub(crate) fn placement(
     let is_reachable = |node: &NodeId| {
         candidates.contains(node) && !cluster.is_lost(node) && !failing.contains(node)
     };
+    // Moving the primary stops its pods.
+    let is_held_by_budget = || {
+        companions.mirrors.iter().any(|used| {
+            super::records::mounters(view, used.id)
+                .any(|(own, _)| !crate::policy::budgets::allows(cluster, &own.id.slot))
+        })
+    };
     let is_suitable = |node: &NodeId| {
         is_reachable(node)
-            && drain(node).is_none()
+            && (drain(node).is_none() || (*node == me && is_held_by_budget()))
             && companions.obstacle(node).is_none()
             && (!cluster.declines(node) || (*node == me && is_content))
     };

@@ -125,6 +125,14 @@ pub(crate) fn after_task(
                 }
             }
             TaskEvent::Ran if is_provisional => copy.state = CopyState::Current,
+            TaskEvent::Ran
+                if is_writer
+                    && !spec.global
+                    && !own.is_per_node()
+                    && copy.state == CopyState::Current =>
+            {
+                rank_among_rivals(view, &volume, (spec, slot), copy)
+            }
             TaskEvent::NeverRan if is_provisional && !is_mounted(view, copy.id) => {
                 copy.state = CopyState::Current;
                 if copy.on_disk == OnDisk::Planned {
@@ -145,6 +153,35 @@ pub(crate) fn after_task(
         }
     }
     all
+}
+
+/// Two jobs can each create a copy during a partition. This records which copy is in use, so that
+/// the next job gets that one.
+fn rank_among_rivals(
+    view: View<'_>,
+    volume: &Volume<'_>,
+    (spec, slot): (&JobSpec, &SlotId),
+    copy: &mut VolumeCopy,
+) {
+    let rivals = Vec::from_iter(volume.binding().filter(|other| {
+        other.copy.id != copy.id && !other.copy.replicas.is_disjoint(&copy.replicas)
+    }));
+    let users = Vec::from_iter(
+        rivals
+            .iter()
+            .flat_map(|rival| volume.users_on(rival.home()).map(move |user| (rival, user))),
+    );
+    let is_removed = |job| view.cluster.state().job(&job).is_none_or(|intent| intent.removed);
+    let successor =
+        users.iter().find(|(_, (job, other))| other.name == spec.name && !is_removed(*job));
+    if let Some((rival, _)) = successor
+        && is_removed(slot.job)
+        && !is_mounted(view, copy.id)
+    {
+        copy.replicas = &copy.replicas - &rival.copy.replicas;
+    } else if users.is_empty() && rivals.iter().any(|rival| rival.copy.epoch >= copy.epoch) {
+        copy.epoch = volume.epoch().saturating_add(1);
+    }
 }
 
 /// Whether an allocation of this node has the copy.

@@ -25,7 +25,7 @@ use super::{Allocations, AllocationsContext};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
-use crate::policy::{feasibility, network, placer, replacement, volumes};
+use crate::policy::{budgets, feasibility, network, placer, replacement, volumes};
 use crate::view::View;
 use crate::worker::allocation::{Allocation, Cause};
 
@@ -65,7 +65,9 @@ impl Allocations {
             if spec.global {
                 return is_last;
             }
-            if is_replaced_first(cx.cluster, &cx.cluster.me(), &it.claim) {
+            if is_replaced_first(cx.cluster, &cx.cluster.me(), &it.claim)
+                || !budgets::allows(cx.cluster, slot)
+            {
                 return false;
             }
             let turns = turns.entry((slot.job, slot.group.clone()));
@@ -160,6 +162,9 @@ pub(crate) fn lingers(view: View<'_>, node: &NodeId, claim: &Claim) -> Option<&'
     Some(
         match group.joins().is_some() || has_taker(view, &claim.slot, group, &Resources::default())
         {
+            true if !budgets::allows(view.cluster, &claim.slot) => {
+                "node is draining: stays until its disruption budget allows it to move or the deadline passes"
+            }
             true => "node is draining: moves in its turn or at the deadline",
             false => {
                 "node is draining: stays until another node has capacity or the deadline passes"

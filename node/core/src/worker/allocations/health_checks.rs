@@ -46,7 +46,12 @@ impl Allocations {
         }
         it.unproven &= state == HealthState::Starting || !it.claim.is_ready();
         if state == HealthState::Healthy {
-            (it.trial, it.claim.on_trial) = (None, false);
+            // A pod's `minReadySeconds` count from here.
+            let is_pod = it.task.as_ref().is_some_and(|task| task.pod.is_some());
+            let watched = crate::policy::replacement::trial_of(cx.cluster, &it.generation, false)
+                .filter(|_| is_pod && it.unproven);
+            (it.trial, it.claim.on_trial) =
+                (watched.map(|time| now.moment + time), watched.is_some());
         }
         let (failure, goes_on) = match concern {
             Concern::Health => {
@@ -76,7 +81,9 @@ impl Allocations {
 
 /// What a claim says of a task's readiness before it was asked.
 pub(super) fn unasked(task: &TaskSpec) -> Option<Box<Health>> {
-    task.readiness.as_ref().map(|_| Health::starting().into())
+    let is_checked =
+        task.readiness.is_some() || task.pod.as_ref().is_some_and(|pod| pod.delays_readiness());
+    is_checked.then(|| Health::starting().into())
 }
 
 fn runs(it: &&mut Allocation) -> bool {

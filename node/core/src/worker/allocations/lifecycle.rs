@@ -38,12 +38,13 @@ type Won = (AllocationId, Claim, Option<TaskSpec>);
 
 impl Allocations {
     /// Whether another job runs the same Compose service here. Two nodes may have accepted it at once,
-    /// and its volumes are on one.
+    /// and its volumes are on one. The same holds for a pod whose predecessor is still stopping.
     pub(crate) fn runs_duplicate(&self, cluster: &Cluster, job: JobId, spec: &JobSpec) -> bool {
         let others = self.by_id.values().filter(|other| other.id.slot.job != job);
         let mut specs =
             others.filter_map(|other| cluster.state().spec(&other.claim.generation.spec));
-        spec.project().is_some() && specs.any(|other| spec.duplicates_service(other))
+        (spec.project().is_some() || spec.pod().is_some())
+            && specs.any(|other| spec.duplicates_service(other) || spec.succeeds_pod(other))
     }
 
     pub(crate) fn awarded(
@@ -89,7 +90,8 @@ impl Allocations {
             let id = AllocationId { slot: slot.clone(), epoch };
             // A claim is a register of (node, slot): a second one would hide the first.
             let is_here = self.of_slot(&slot).next().is_some() || was_here(cx.cluster, &id);
-            let is_apart = network::is_apart(cx.view(self), &spec, &hold.group, index);
+            let is_apart = network::is_apart(cx.view(self), &spec, &hold.group, index)
+                || crate::policy::affinity::refuses_award(cx.view(self), &spec, &slot);
             // The caller may be an older agent, or may award two replacements at once.
             let me = cx.cluster.me();
             let is_sibling =
@@ -164,6 +166,7 @@ impl Allocations {
                 isolated_restart: None,
                 ready_since: None,
                 sidecars: BTreeMap::new(),
+                pod: None,
                 over: None,
             };
             self.by_id.insert(id, allocation);
@@ -245,7 +248,10 @@ impl Allocations {
         task.give(&it.claim.items);
         (it.joined, it.launched) = (joins, true);
         spec.into_iter().for_each(|spec| it.learn_sidecars(spec));
-        if task.host().is_none() {
+        if let Some(pod) = &mut it.pod {
+            pod.request_first();
+            self.step_pod(cx, now, id, out);
+        } else if task.host().is_none() {
             out.push(Effect::Launch(Box::new(it.launch(spec, task, until))));
         }
     }
@@ -327,7 +333,9 @@ impl Allocations {
         let is_counted = counts && matches!(end, TaskEnd::Lost { .. }) && !end.awaits_share();
         let is_last = it.stop.is_some() || is_counted || !it.starts_again(kind, &end);
         let over = Over { end, is_to_blame, is_last, stop: it.stop };
-        if it.sidecars.values().any(Sidecar::has_task) {
+        if it.pod.is_some() {
+            self.first_ended(cx, now, id, over, out);
+        } else if it.sidecars.values().any(Sidecar::has_task) {
             self.stop_sidecars(id, over, out);
         } else {
             self.all_ended(cx, now, id, over, out);
@@ -381,6 +389,9 @@ impl Allocations {
         end: TaskEnd,
         out: &mut Outbox,
     ) {
+        if self.awaits_containers(cx, now, id, &end, out) {
+            return;
+        }
         let Some(it) = self.by_id.remove(id) else { return };
         cx.bidding.free_claim(id);
         cx.bidding.keep_for_next(cx.cluster, now.moment, id);
@@ -407,6 +418,7 @@ impl Allocations {
             end: end.clone(),
             at: now.wall,
             restarts: it.restarts,
+            containers: it.claim.containers.clone(),
         };
         let (slot, node) = (id.slot.clone(), cx.cluster.me());
         out.push(Effect::Tell(What::Ended { slot, node, end }));
@@ -517,6 +529,7 @@ pub(super) fn fresh_claim(
         items: cx.bidding.bidder().ledger.items(id),
         ailing: None,
         last_restart: None,
+        containers: Vec::new(),
         address: None,
         readiness: None,
     }

@@ -114,6 +114,7 @@ impl Allocations {
                 isolated_restart: None,
                 ready_since: None,
                 sidecars: BTreeMap::new(),
+                pod: None,
                 over: None,
             };
             cx.bidding.adopt(&allocation, spec);

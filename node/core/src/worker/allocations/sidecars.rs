@@ -27,6 +27,10 @@ pub type SidecarFinds = BTreeMap<AllocationId, BTreeMap<String, (u32, bool)>>;
 impl Allocation {
     /// Takes from its spec what runs beside its task.
     pub(super) fn learn_sidecars(&mut self, spec: &JobSpec) {
+        self.learn_pod(spec);
+        if self.pod.is_some() {
+            return;
+        }
         for task in spec.group(&self.id.slot.group).iter().flat_map(|it| it.sidecars(&spec.name)) {
             self.sidecars.entry(task.name.clone()).or_default().task.get_or_insert(task);
         }
@@ -34,9 +38,12 @@ impl Allocation {
 
     /// What its claim is to say of them.
     pub(super) fn ailing(&self) -> Option<Box<str>> {
-        let (name, why) =
-            self.sidecars.iter().find_map(|(name, it)| Some((name, it.ailment()?)))?;
-        let mut said = format!("sidecar {name}: {why}");
+        let native = || {
+            self.sidecars
+                .iter()
+                .find_map(|(name, it)| Some(format!("sidecar {name}: {}", it.ailment()?)))
+        };
+        let mut said = self.pod.as_ref().map_or_else(native, |pod| pod.ailment())?;
         while said.len() > AILING_BYTES_MAX {
             said.pop();
         }
@@ -106,6 +113,13 @@ impl Allocations {
         end: Option<TaskEnd>,
         out: &mut Outbox,
     ) {
+        if let Some(pod) = self.pod_mut(id) {
+            match end {
+                Some(end) => pod.ended(now, name, start, end),
+                None => pod.started(now, name, start),
+            }
+            return self.step_pod(cx, now, id, out);
+        }
         let Some(it) = self.by_id.get_mut(id) else { return };
         let Some(sidecar) = it.sidecars.get_mut(name) else { return };
         let has_failed = match end {

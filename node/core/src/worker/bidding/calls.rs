@@ -15,7 +15,7 @@ use super::{Bidding, BiddingContext, Called};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
-use crate::policy::{job_status, network, placer, priority, quota, volumes};
+use crate::policy::{affinity, job_status, network, placer, priority, quota, volumes};
 use crate::view::View;
 use crate::worker::allocations::drain;
 
@@ -83,13 +83,18 @@ impl Bidding {
             });
         }
         if view.allocations.runs_duplicate(view.cluster, call.job, &spec) {
-            return not_bidding("another job runs this Compose service here");
+            return not_bidding("another job runs this service or pod here");
         }
         if stopping.len() + held.len() >= call.indices.len() {
             return not_bidding("the previous replica has not stopped yet");
         }
         if !stopping.is_empty() {
             call.indices.retain(|index| !stopping.contains(index));
+        }
+        if let Some(reason) = first_slot(call)
+            .and_then(|slot| affinity::obstacle(view, &view.cluster.me(), &spec, &slot))
+        {
+            return not_bidding(&reason);
         }
         let group = spec.group(&call.group).filter(|_| volumes::has_volumes(&spec));
         let indices = call.indices.iter().filter(|index| held.iter().all(|(it, _)| it != index));
@@ -123,7 +128,8 @@ impl Bidding {
         spec: JobSpec,
         held: Vec<(u32, ClaimRank)>,
     ) -> Answer {
-        let late = self.price_of_fetching_late(cx.cluster, &call, &spec);
+        let late = self.price_of_fetching_late(cx.cluster, &call, &spec)
+            + first_slot(&call).map_or(0, |slot| affinity::price(cx.view(self), &spec, &slot));
         let mut answer = self.bidder.answer(now.moment, from, &call, &spec, held);
         answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(late));
         self.price_volumes(cx.view(self), &call, &spec, &mut answer.prices);
@@ -257,4 +263,8 @@ fn has_had(cluster: &Cluster, call: &Call, spec: &JobSpec, slot: &SlotId) -> Opt
     let ended = cluster.state().outcomes(slot).filter(|(_, it)| has_run(&it.end));
     let mut all = ended.map(|(rank, _)| *rank).chain(own.map(|(me, it)| it.rank(*me)));
     all.find(|rank| rank.generation == call.generation)
+}
+
+fn first_slot(call: &Call) -> Option<SlotId> {
+    Some(SlotId { job: call.job, group: call.group.clone(), index: call.indices.iter().next()? })
 }

@@ -25,7 +25,7 @@ use crate::net::overlay::plan::{Config, Link, Plan, Status, Update, link_address
 use crate::net::overlay::pools::{Pools, Starts, Unreachable};
 use crate::net::overlay::router::{self, AUDIT_EVERY, Route, TUNNEL, single};
 use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
-use crate::net::overlay::{DOCKER_RESOLVER, GATEWAY, dns, rules};
+use crate::net::overlay::{DOCKER_RESOLVER, GATEWAY, api_relay, dns, rules};
 use crate::net::wire::{Wire, WireError};
 use crate::net::{Subnet, route};
 use crate::order::chain;
@@ -51,6 +51,7 @@ pub(super) struct Network {
     floating: FloatingAddresses,
     names: watch::Sender<Arc<Names>>,
     proxy: Listeners,
+    api_port: watch::Sender<Option<u16>>,
     /// When the above were last brought up to date; `None` if that is due.
     updated: Option<Instant>,
     warnings: Vec<String>,
@@ -114,10 +115,11 @@ impl Network {
             Arc::default(),
         )));
         let (server, mut servers) =
-            (dns::Server::new(names.subscribe(), host_runtime), JoinSet::new());
+            (dns::Server::new(names.subscribe(), host_runtime.clone()), JoinSet::new());
         for address in [GATEWAY, DOCKER_RESOLVER, config.node_address()] {
             server.listen(address, &mut servers).await?;
         }
+        let api_port = api_relay::listen(host_runtime, &mut servers).await?;
         let (proxy, warnings) = (Listeners::new(), Vec::new());
         Ok(Self {
             config,
@@ -129,6 +131,7 @@ impl Network {
             floating,
             names,
             proxy,
+            api_port,
             updated: None,
             warnings,
             audited: Instant::now(),
@@ -172,6 +175,7 @@ impl Network {
         self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
         self.mesh.links.set_metered(plan.is_metered);
         self.floating.set(&plan.floating);
+        self.api_port.send_replace(plan.api_port);
         self.starts.note(Instant::now(), &plan);
         (self.plan, self.host, self.updated) = (Arc::new(plan), host, None);
         self.update();
@@ -242,7 +246,7 @@ impl Network {
         let failed = |why| format!("the cluster network cannot be updated: {why}");
         self.warnings.extend(failures.into_iter().flatten().map(failed));
         let names = Names::new(self.config.range, self.host, Arc::clone(&self.plan), pools);
-        self.names.send_replace(Arc::new(names.without(down)));
+        self.names.send_replace(Arc::new(names.on_node(self.config.node_address(), down)));
     }
 
     pub(super) fn status(&self) -> Status {

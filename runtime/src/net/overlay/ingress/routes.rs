@@ -17,7 +17,7 @@ use crate::net::overlay::pools::Pools;
 
 #[derive(Debug, Default)]
 pub(super) struct Routes {
-    /// The longest path comes first.
+    /// Exact paths come first, and then the longest prefix.
     hosts: HashMap<String, Vec<Target>>,
     /// By host, with the PEM that it was read from.
     certificates: HashMap<String, (Pem, Arc<CertifiedKey>)>,
@@ -37,6 +37,7 @@ impl std::fmt::Debug for Pem {
 #[derive(Debug)]
 pub(super) struct Target {
     path: String,
+    is_exact: bool,
     pub(super) requires_tls: bool,
     replicas: Vec<Authority>,
     turn: AtomicUsize,
@@ -50,6 +51,9 @@ impl Target {
     }
 
     fn covers(&self, path: &str) -> bool {
+        if self.is_exact {
+            return path == self.path;
+        }
         let prefix = self.path.trim_end_matches('/');
         let rest = path.strip_prefix(prefix).filter(|it| it.is_empty() || it.starts_with('/'));
         rest.is_some_and(|rest| prefix.is_empty() || !has_parent_segment(rest))
@@ -74,6 +78,7 @@ impl Routes {
             let targets = all.hosts.entry(route.host.clone()).or_default();
             targets.push(Target {
                 path: route.path.clone(),
+                is_exact: route.is_exact,
                 requires_tls: route.requires_tls,
                 replicas: pools
                     .get(&route.service)
@@ -83,7 +88,7 @@ impl Routes {
                     .collect(),
                 turn: AtomicUsize::new(0),
             });
-            targets.sort_by_key(|it| std::cmp::Reverse(it.path.len()));
+            targets.sort_by_key(|target| std::cmp::Reverse((target.is_exact, target.path.len())));
             let Some(pem) =
                 route.certificate.as_ref().filter(|_| !all.certificates.contains_key(&route.host))
             else {
@@ -184,6 +189,7 @@ mod tests {
             let route = HttpRoute {
                 host: "a.b".to_owned(),
                 path: "/".to_owned(),
+                is_exact: false,
                 service: Ipv4Addr::LOCALHOST,
                 port: 80,
                 requires_tls: true,
@@ -209,10 +215,12 @@ mod tests {
     #[test]
     fn the_most_specific_host_and_the_longest_whole_path_win() {
         let service = Ipv4Addr::new(10, 76, 0, 1);
-        let all = [("a.b", "/"), ("a.b", "/api"), ("*.b", "/"), ("*", "/x")];
+        let all =
+            [("a.b", "/"), ("a.b", "/api"), ("*.b", "/"), ("*", "/x"), ("a.b", "/$"), ("b", "/y$")];
         let route = |(port, (host, path)): (u16, (&str, &str))| HttpRoute {
             host: host.to_owned(),
-            path: path.to_owned(),
+            path: path.trim_end_matches('$').to_owned(),
+            is_exact: path.ends_with('$'),
             service,
             port,
             requires_tls: false,
@@ -230,6 +238,9 @@ mod tests {
             ("c.b", "/api", Some(3)),
             ("d.c.b", "/x/y", Some(4)),
             ("b", "/", None),
+            ("a.b", "/", Some(5)),
+            ("b", "/y", Some(6)),
+            ("b", "/y/", None),
         ] {
             let found = routes.target(host, path).and_then(|it| it.replicas().next()?.port_u16());
             assert_eq!(found, port, "{host}{path}");

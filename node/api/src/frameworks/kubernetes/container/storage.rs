@@ -3,19 +3,19 @@
 use gossip_core::container::{
     MountOptions, MountSpec, Provided, ProvidedMount, Share, ShareKind, normalize_path,
 };
-use gossip_core::object_ref::ObjectRef;
+use gossip_core::pod::FileMount;
 
-use super::{grant, keys, quantity};
+use super::{files, quantity};
 use crate::frameworks::json::{Bad, Field, items};
-use crate::frameworks::kubernetes::meta;
+use crate::frameworks::kubernetes::Resource;
 use crate::frameworks::kubernetes::pod::Translation;
 
 #[derive(Debug, Default)]
 pub(super) struct Storage {
     pub(super) mounts: Vec<MountSpec>,
     pub(super) provided: Vec<ProvidedMount>,
-    /// The keys of ConfigMaps and Secrets.
-    pub(super) files: Vec<ObjectRef>,
+    pub(super) files: Vec<FileMount>,
+    pub(super) sub_paths: std::collections::BTreeMap<String, String>,
 }
 
 impl Storage {
@@ -25,7 +25,14 @@ impl Storage {
         pod: &Field<'_>,
         mount: &Field<'_>,
     ) -> Result<(), Bad> {
-        mount.allow(&["name", "mountPath", "readOnly", "subPath"])?;
+        mount.allow(&[
+            "name",
+            "mountPath",
+            "readOnly",
+            "subPath",
+            "subPathExpr",
+            "mountPropagation",
+        ])?;
         let (name, target) = (
             mount.require("name")?.as_text()?,
             normalize_path(mount.require("mountPath")?.as_text()?),
@@ -43,68 +50,34 @@ impl Storage {
             "persistentVolumeClaim",
             "hostPath",
             "nfs",
+            "projected",
+            "downwardAPI",
         ])?;
         let (read_only, options) = (mount.value["readOnly"] == true, MountOptions::default());
-        let keyed = [
-            ("Secret", "secretName", volume.get("secret")?),
-            ("ConfigMap", "name", volume.get("configMap")?),
-        ]
-        .into_iter()
-        .find(|it| it.2.is_set());
-        if let Some((kind, field, source)) = keyed {
-            if source.value["defaultMode"]
-                .as_u64()
-                .is_some_and(|mode| mode & 0o111 != 0 || mode & 0o004 == 0)
-            {
-                context.warn(&source.get("defaultMode")?, "the files have mode 0444");
+        let propagate = match mount.text("mountPropagation")? {
+            None | Some("None") => false,
+            Some("HostToContainer") => true,
+            Some(_) => {
+                return Err(mount.get("mountPropagation")?.invalid("use None or HostToContainer"));
             }
-            let Some(object) = context.find(
-                kind,
-                source.require(field)?.as_text()?,
-                source.value["optional"] == true,
-            ) else {
-                return Ok(());
-            };
-            let chosen = items(&source.value["items"])
-                .filter_map(|it| it["key"].as_str().zip(it["path"].as_str()));
-            let files: Vec<_> = if source.get("items")?.is_empty() {
-                keys(object).map(|it| (it.as_str(), it.as_str())).collect()
-            } else {
-                chosen.collect()
-            };
-            let only = mount.text("subPath")?.filter(|it| !it.is_empty());
-            if only.is_some_and(|only| files.iter().all(|it| it.1 != only))
-                || files.iter().any(|it| keys(object).all(|key| key != it.0))
-            {
-                context.lacks(format!(
-                    "{kind} {:?} lacks a key that the volume {name:?} names",
-                    meta(object, "name")
-                ));
-            }
-            for (key, path) in files.into_iter().filter(|it| only.is_none_or(|only| it.1 == only)) {
-                self.files.push(grant(
-                    object,
-                    key,
-                    if only.is_some() {
-                        target.clone()
-                    } else {
-                        normalize_path(&format!("{target}/{path}"))
-                    },
-                    false,
-                ));
-            }
-            // It hides what the image has in that directory.
-            self.mounts.extend(only.is_none().then_some(MountSpec::Tmpfs {
-                target,
-                bytes: Some(1 << 20),
-                mode: Some(0o755),
-                options,
-            }));
+        };
+        let sub_path = mount
+            .text("subPath")?
+            .map(|path| path.replace('$', "$$"))
+            .or(mount.text("subPathExpr")?.map(str::to_owned));
+        self.sub_paths
+            .extend(sub_path.filter(|path| !path.is_empty()).map(|path| (target.clone(), path)));
+        if let Some(files) = files::of_volume(context, &volume)? {
+            self.files.push(FileMount { target, files });
             return Ok(());
         }
-        mount.refuse(&["subPath"])?;
         if let Some(claim) = volume.get("persistentVolumeClaim")?.text("claimName")? {
-            context.find("PersistentVolumeClaim", claim, false);
+            context.require(Resource::Claim, claim);
+            // Filling a new volume from the image would undo its group.
+            let options = MountOptions {
+                no_copy: !pod.value["securityContext"]["fsGroup"].is_null(),
+                ..options
+            };
             let read_only = read_only || volume.value["persistentVolumeClaim"]["readOnly"] == true;
             self.mounts.push(MountSpec::Volume {
                 name: claim.to_owned(),
@@ -133,6 +106,9 @@ impl Storage {
                 options,
             });
         } else if let Some(path) = volume.get("hostPath")?.text("path")? {
+            if volume.value["hostPath"]["type"] == "FileOrCreate" {
+                context.warn(&volume.get("hostPath")?.get("type")?, "the file is not created");
+            }
             let must_exist = volume.value["hostPath"]["type"]
                 .as_str()
                 .is_some_and(|it| !["", "DirectoryOrCreate"].contains(&it));
@@ -140,11 +116,11 @@ impl Storage {
                 source: normalize_path(path),
                 target,
                 read_only,
-                options: MountOptions { must_exist, ..options },
+                options: MountOptions { must_exist, propagate, ..options },
             });
         } else if volume.value["emptyDir"]["medium"] == "Memory"
-            && items(&pod.value["containers"]).chain(items(&pod.value["initContainers"])).count()
-                == 1
+            && mount_count(pod, name) == 1
+            && !self.sub_paths.contains_key(&target)
         {
             let bytes = volume.value["emptyDir"]["sizeLimit"]
                 .as_str()
@@ -152,7 +128,14 @@ impl Storage {
                 .map(|it| it as u64);
             self.mounts.push(MountSpec::Tmpfs { target, bytes, mode: None, options });
         } else {
-            context.warn_of(&volume.get("emptyDir")?, &["medium", "sizeLimit"])?;
+            context.warn_of(&volume.get("emptyDir")?, &["sizeLimit"])?;
+            if let Some(medium) = Some(volume.get("emptyDir")?.get("medium")?).filter(Field::is_set)
+            {
+                context.warn(
+                    &medium,
+                    "a volume with several mounts or a subPath is on the node's disk",
+                );
+            }
             self.provided.push(ProvidedMount {
                 target,
                 read_only,
@@ -161,4 +144,12 @@ impl Storage {
         }
         Ok(())
     }
+}
+
+fn mount_count(pod: &Field<'_>, volume: &str) -> usize {
+    let containers = items(&pod.value["containers"]).chain(items(&pod.value["initContainers"]));
+    containers
+        .flat_map(|container| items(&container["volumeMounts"]))
+        .filter(|mount| mount["name"] == volume)
+        .count()
 }

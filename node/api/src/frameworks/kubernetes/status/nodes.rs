@@ -1,9 +1,12 @@
 //! Shows a member as a Kubernetes Node.
 
+use gossip_core::description::Description;
 use serde_json::{Value, json};
 use starling_core::view::NodeView;
 
 use super::{condition, uid_of};
+use crate::frameworks::json::{Bad, Field};
+use crate::frameworks::kubernetes::labels;
 
 pub(super) fn node(view: &NodeView) -> Value {
     let architecture = view
@@ -19,6 +22,9 @@ pub(super) fn node(view: &NodeView) -> Value {
             "kubernetes.io/arch": architecture,
         }),
     );
+    let internal = address(view).map(|ip| json!({ "type": "InternalIP", "address": ip }));
+    let addresses: Vec<_> =
+        internal.into_iter().chain([json!({ "type": "Hostname", "address": view.name })]).collect();
     let capacity = json!({
         "cpu": format!("{}m", view.capacity.cpu_milli),
         "memory": view.capacity.memory_bytes.to_string(),
@@ -33,7 +39,43 @@ pub(super) fn node(view: &NodeView) -> Value {
             "capacity": capacity,
             "allocatable": capacity,
             "conditions": [condition("Ready", view.is_reachable())],
-            "nodeInfo": { "kubeletVersion": format!("starling-{}", view.version) },
+            "addresses": addresses,
+            // Clients require all of these. Members do not share the empty ones.
+            "nodeInfo": {
+                "architecture": architecture.unwrap_or_default(),
+                "bootID": "",
+                "containerRuntimeVersion": format!("starling://{}", view.version),
+                "kernelVersion": "",
+                "kubeProxyVersion": "",
+                "kubeletVersion": format!("starling-{}", view.version),
+                "machineID": view.id.to_string(),
+                "operatingSystem": "linux",
+                "osImage": "",
+                "systemUUID": "",
+            },
         },
+    })
+}
+
+/// The best of a node's addresses for other hosts.
+pub(super) fn address(view: &NodeView) -> Option<std::net::IpAddr> {
+    let direct = view.addresses.iter().filter(|address| !address.contains("p2p-circuit"));
+    direct
+        .filter_map(|address| address.split('/').nth(2)?.parse::<std::net::IpAddr>().ok())
+        .min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
+}
+
+/// What a client's change of a Node asks for.
+pub fn node_change(old: &Value, new: &Value) -> Result<Description, Bad> {
+    Field::root(new).get("spec")?.allow(&["unschedulable"])?;
+    Field::root(new).get("metadata")?.refuse(&["annotations", "finalizers"])?;
+    let ([before, after], [was, is]) =
+        ([old, new].map(labels), [old, new].map(|node| node["spec"]["unschedulable"] == true));
+    let changed =
+        before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key));
+    Ok(Description {
+        labels: changed.map(|key| (key.clone(), after.get(key).cloned())).collect(),
+        cordoned: (was != is).then_some(is),
+        ..Description::default()
     })
 }

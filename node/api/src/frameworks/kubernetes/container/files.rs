@@ -1,0 +1,94 @@
+//! Translates the volumes that a node fills: ConfigMaps, Secrets, pod fields and tokens.
+
+use gossip_core::object::Kind;
+use gossip_core::pod::{Content, File, FileMount};
+use serde_json::Value;
+
+use super::environment::downward;
+use crate::frameworks::json::{Bad, Field};
+use crate::frameworks::kubernetes::meta;
+use crate::frameworks::kubernetes::pod::Translation;
+
+const DEFAULT_MODE: u16 = 0o644;
+
+/// Where client libraries look for a pod's credentials.
+pub(crate) const ACCOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// Kubernetes publishes its certificate in this ConfigMap of every namespace.
+const ROOT_CERTIFICATE: &str = "kube-root-ca.crt";
+
+pub(super) fn account(context: &Translation<'_>) -> FileMount {
+    let namespace = Content::Text(meta(context.object, "namespace").to_owned());
+    let files =
+        [("token", Content::Token), ("ca.crt", Content::Certificate), ("namespace", namespace)];
+    FileMount {
+        target: ACCOUNT_PATH.to_owned(),
+        files: files
+            .map(|(path, content)| File::One { path: path.to_owned(), mode: DEFAULT_MODE, content })
+            .into(),
+    }
+}
+
+/// `None` for another type of volume.
+pub(super) fn of_volume(
+    context: &mut Translation<'_>,
+    volume: &Field<'_>,
+) -> Result<Option<Vec<File>>, Bad> {
+    let Some(kind) = ["projected", "secret", "configMap", "downwardAPI"]
+        .into_iter()
+        .find(|kind| volume.value.get(kind).is_some())
+    else {
+        return Ok(None);
+    };
+    let (mode, mut files) =
+        (volume.get(kind)?.integer("defaultMode")?.unwrap_or(DEFAULT_MODE), Vec::new());
+    context.count(volume.value.to_string().len())?;
+    for source in
+        if kind == "projected" { volume.get(kind)?.list("sources")? } else { vec![volume.clone()] }
+    {
+        add(context, &source, mode, &mut files)?;
+    }
+    Ok(Some(files))
+}
+
+fn add(
+    context: &mut Translation<'_>,
+    from: &Field<'_>,
+    mode: u16,
+    files: &mut Vec<File>,
+) -> Result<(), Bad> {
+    from.allow(&["name", "secret", "configMap", "downwardAPI", "serviceAccountToken"])?;
+    let file = |item: &Field<'_>, content| {
+        Ok::<_, Bad>(File::One {
+            path: item.text("path")?.unwrap_or("ca.crt").to_owned(),
+            mode: item.integer("mode")?.unwrap_or(mode),
+            content,
+        })
+    };
+    for (kind, keyed) in
+        [(Kind::Secret, from.get("secret")?), (Kind::Config, from.get("configMap")?)]
+    {
+        let chosen = keyed.list("items")?;
+        if kind == Kind::Config && keyed.value["name"] == ROOT_CERTIFICATE {
+            files.push(file(chosen.first().unwrap_or(&keyed), Content::Certificate)?);
+        } else if keyed.is_set() {
+            let source = context.source(kind, &keyed)?;
+            for item in &chosen {
+                files.push(file(item, context.key(&source, item.require("key")?.as_text()?))?);
+            }
+            files.extend(chosen.is_empty().then_some(File::All { source, mode }));
+        }
+    }
+    for item in from.get("downwardAPI")?.list("items")? {
+        files.push(file(&item, downward(context, &Value::Null, &item)?)?);
+    }
+    if let Some(token) = Some(from.get("serviceAccountToken")?).filter(Field::is_set) {
+        // The pod would hand its API token to another service.
+        token.refuse(&["audience"])?;
+        if token.value["expirationSeconds"] != 3600 {
+            context.warn_of(&token, &["expirationSeconds"])?;
+        }
+        files.push(file(&token, Content::Token)?);
+    }
+    Ok(())
+}

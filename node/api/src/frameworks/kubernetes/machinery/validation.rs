@@ -1,0 +1,82 @@
+//! The rules of kube-apiserver's validation that users commonly meet. The first violation is
+//! reported, starting with its field's path.
+
+mod fields;
+mod objects;
+mod place;
+mod syntax;
+mod workloads;
+
+use serde_json::Value;
+
+use self::place::Place;
+use self::syntax::Syntax;
+use super::types::{Field, Form, Type};
+use super::{defaults, schema};
+use crate::frameworks::json::{Bad, entries};
+use crate::frameworks::kubernetes::Resource;
+
+/// `new` is normalized and has its defaults. `old` is the object that it replaces, with a Secret's
+/// values.
+pub fn check(resource: Resource, new: &Value, old: Option<&Value>) -> Result<(), Bad> {
+    let object = Place::root(new);
+    let name = object.get("metadata.name");
+    name.require()?;
+    name.conform(match resource {
+        Resource::Namespace | Resource::StatefulSet => Syntax::DnsLabel,
+        Resource::Service => Syntax::ServiceName,
+        Resource::ClusterRole
+        | Resource::ClusterRoleBinding
+        | Resource::Role
+        | Resource::RoleBinding
+        | Resource::Node => Syntax::PathSegment,
+        _ => Syntax::DnsName,
+    })?;
+    if let Some(old) = old {
+        immutable(resource, &object, defaults::completed(resource, old))?;
+    }
+    visit(schema::root(resource), &object)
+}
+
+/// Checks each struct by the rules of its type.
+fn visit(field: Field, place: &Place<'_>) -> Result<(), Bad> {
+    if field.form == Form::List {
+        return place.items().try_for_each(|item| visit(field.item(), &item));
+    }
+    fields::check(field.type_name, place)?;
+    for (name, _) in entries(place.value) {
+        if let Some(child) = field.child(name).filter(|child| child.element == Type::Message) {
+            visit(child, &place.get(name))?;
+        }
+    }
+    objects::check(field.type_name, place)?;
+    workloads::check(field.type_name, place)
+}
+
+fn immutable(resource: Resource, new: &Place<'_>, mut old: Value) -> Result<(), Bad> {
+    let is_frozen = old["immutable"] == true;
+    let paths = match resource {
+        Resource::ConfigMap | Resource::Secret if is_frozen => "type immutable data binaryData",
+        Resource::Secret => "type",
+        Resource::ClusterRoleBinding | Resource::RoleBinding => "roleRef",
+        Resource::StorageClass => "provisioner parameters reclaimPolicy volumeBindingMode",
+        Resource::DaemonSet | Resource::Deployment => "spec.selector",
+        Resource::StatefulSet => {
+            "spec.selector spec.serviceName spec.podManagementPolicy spec.volumeClaimTemplates"
+        }
+        Resource::Claim | Resource::Job | Resource::Pod => "spec",
+        _ => "",
+    };
+    if resource == Resource::Claim
+        && let Some(resources) =
+            old.pointer_mut("/spec/resources").filter(|value| value.is_object())
+    {
+        resources["requests"] = new.get("spec.resources.requests").value.clone();
+    }
+    for path in paths.split_whitespace() {
+        let field = new.get(path);
+        let is_same = field.value == Place::root(&old).get(path).value;
+        field.ensure(is_same, "field is immutable; delete the object first")?;
+    }
+    Ok(())
+}

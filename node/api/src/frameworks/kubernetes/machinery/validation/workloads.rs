@@ -1,0 +1,110 @@
+//! The rules that relate several fields of pods and their controllers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::label_selector::LabelSelector;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::place::{Place, unique};
+use super::syntax::percentage;
+use crate::frameworks::json::{Bad, entries, items};
+use crate::frameworks::kubernetes::machinery::quantity;
+
+/// The name of each Job adds 11 characters, and must fit into a label.
+const CRON_JOB_NAME_BYTES_MAX: usize = 52;
+
+pub(super) fn check(type_name: &str, place: &Place<'_>) -> Result<(), Bad> {
+    let value = place.value;
+    match type_name {
+        "Container" => {
+            unique(place.get("ports").items(), &["name"])?;
+            unique(place.get("volumeMounts").items(), &["mountPath"])
+        }
+        "CronJob" => {
+            let name = place.get("metadata.name");
+            name.ensure(
+                name.text().len() <= CRON_JOB_NAME_BYTES_MAX,
+                format_args!("must have at most {CRON_JOB_NAME_BYTES_MAX} characters"),
+            )
+        }
+        "DaemonSetSpec" | "DeploymentSpec" | "JobSpec" | "StatefulSetSpec" => {
+            selector(place)?;
+            pod(&place.get("template.spec"), &value["volumeClaimTemplates"])
+        }
+        "DeploymentStrategy" | "StatefulSetUpdateStrategy" if value["type"] != "RollingUpdate" => {
+            place.get("rollingUpdate").forbid("unless the type is RollingUpdate")
+        }
+        "EnvFromSource" => place.exactly_one(&["configMapRef", "secretRef"]),
+        "EnvVar" if value["value"].is_string() => {
+            place.get("valueFrom").forbid("together with value")
+        }
+        "EnvVarSource" => place.ensure(entries(value).count() == 1, "set exactly one source"),
+        "Job" => place.get("spec.selector").require(),
+        "StatefulSet" => {
+            place.get("spec.template.spec.activeDeadlineSeconds").forbid("in a StatefulSet")
+        }
+        "LifecycleHandler" => place.exactly_one(&["exec", "httpGet", "tcpSocket", "sleep"]),
+        "Pod" => pod(&place.get("spec"), &Value::Null),
+        "Probe" => place.exactly_one(&["exec", "httpGet", "tcpSocket", "grpc"]),
+        "ResourceRequirements" => resources(place),
+        "RollingUpdateDaemonSet" | "RollingUpdateDeployment" => {
+            let amount = |name: &str| value[name].as_u64().or(percentage(place.get(name).text()));
+            let can_progress = amount("maxSurge") > Some(0) || amount("maxUnavailable") > Some(0);
+            place.get("maxUnavailable").ensure(can_progress, "must not be 0 if maxSurge is 0")
+        }
+        "Volume" => {
+            let sources = entries(value).filter(|(field, _)| *field != "name").count();
+            place.ensure(sources == 1, "set exactly one volume type")
+        }
+        _ => Ok(()),
+    }
+}
+
+fn selector(spec: &Place<'_>) -> Result<(), Bad> {
+    let (selector, labels) = (spec.get("selector"), spec.get("template.metadata.labels"));
+    if !selector.is_set() {
+        return Ok(());
+    }
+    selector.ensure(entries(selector.value).next().is_some(), "must not be empty")?;
+    let pairs = BTreeMap::<String, String>::deserialize(labels.value).unwrap_or_default();
+    let matches =
+        LabelSelector::deserialize(selector.value).is_ok_and(|parsed| parsed.matches(&pairs));
+    labels.ensure(matches, "must match spec.selector")
+}
+
+fn pod(spec: &Place<'_>, claim_templates: &Value) -> Result<(), Bad> {
+    let containers = || spec.get("containers").items().chain(spec.get("initContainers").items());
+    unique(containers(), &["name"])?;
+    unique(spec.get("volumes").items(), &["name"])?;
+    let claims = items(claim_templates).map(|claim| &claim["metadata"]);
+    let volumes: BTreeSet<&str> = items(&spec.value["volumes"])
+        .chain(claims)
+        .filter_map(|volume| volume["name"].as_str())
+        .collect();
+    for mount in containers().flat_map(|container| container.get("volumeMounts").items()) {
+        let name = mount.get("name");
+        name.ensure(volumes.contains(name.text()), "no volume has this name; add it to volumes")?;
+    }
+    for container in spec.get("initContainers").items() {
+        if container.value["restartPolicy"] != "Always" {
+            for name in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
+                container.get(name).forbid("unless the restartPolicy is Always")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn resources(resources: &Place<'_>) -> Result<(), Bad> {
+    let number = |amount: &Value| amount.as_str().and_then(quantity::parse);
+    for list in [resources.get("limits"), resources.get("requests")] {
+        for (name, amount) in entries(list.value) {
+            let (field, limit) = (list.get(name), number(&resources.value["limits"][name]));
+            field.ensure(number(amount).is_some(), "must not be negative")?;
+            field
+                .ensure(limit.is_none() || number(amount) <= limit, "must not exceed its limit")?;
+        }
+    }
+    Ok(())
+}
