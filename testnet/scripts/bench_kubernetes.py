@@ -1,17 +1,23 @@
-"""Compare pods with native replicas, and measure the idle listener. Use a release build.
+"""Compare pods with native replicas, and measure Helm and memory. Use a release build.
 
 Each start is timed from the client's command until all 50 containers run on three nodes, as that
 client's own API reports it. A Deployment is compared with one service, and 50 separate pods with
 50 services in one job file. The candidates take turns, and each figure is the median of its rounds.
+
+It also times `helm install --wait` of the `helm create` chart on one node. Given a folder of
+manifests, it applies them to a cordoned node and to kube-apiserver, and compares resident memory.
 """
 
 import json
+import os
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from .cluster import Cluster, Setup, start_cluster
 from .common import (
     Agent,
     Failure,
@@ -21,12 +27,16 @@ from .common import (
     enter_private_namespaces,
     image_archive,
     image_name,
+    run,
     run_main,
     scratch_dir,
     wait_until,
 )
 from .common.hosts import HOST_PACKAGES, Host, host_cluster
-from .kubernetes.install import install_kubectl
+from .kubernetes import apiserver
+from .kubernetes.clients.corpus import Corpus
+from .kubernetes.clients.helm import DEFAULT_IMAGE, Helm
+from .kubernetes.install import HELM_VERSIONS, install_control_plane, install_helm, install_kubectl
 from .kubernetes.kubectl import (
     IDLE,
     IMAGE,
@@ -45,16 +55,33 @@ SETTLE_SECONDS = 5
 
 MAX_TIME_RATIO = 1.5
 MAX_IDLE_MIB = 5
+MAX_HELM_SECONDS = 3
+MAX_MEMORY_RATIO = 0.2
+
+ONE_NODE = Setup(flags=[LISTEN], hosts=[Host])
 
 
 def main() -> int:
     parser = argument_parser("bench kubernetes", __doc__)
     parser.add_argument("--rounds", type=int, default=3, help="number of rounds (default: 3)")
+    parser.add_argument("corpus", nargs="?", type=Path, help="a folder of NAMESPACE.yaml files")
     args = parser.parse_args()
-    apt_install(*HOST_PACKAGES)
+    apt_install(*HOST_PACKAGES, "procps")
     client, archive = install_kubectl(), image_archive("busybox")
+    image_archive("nginx")
+    for major in HELM_VERSIONS:
+        install_helm(major)
+    if args.corpus:
+        apt_install("openssl")
+        install_control_plane()
     enter_private_namespaces()
 
+    report = Report()
+    measure_helm(report, args.starling, args.rounds)
+    if args.corpus:
+        measure_corpus(report, args.starling, args.corpus)
+    else:
+        report.skip("memory with a corpus", "no folder was given")
     with scratch_dir() as scratch, own_resolv_conf(scratch):
         memory = medians(
             "MiB idle",
@@ -84,7 +111,6 @@ def main() -> int:
                 },
             )
 
-    report = Report()
     for name, native in (("Deployment", "native replicas"), ("separate pods", "separate jobs")):
         ratio = times[name] / times[native]
         with report.test(f"{name} against {native}: {ratio:.2f}"):
@@ -97,7 +123,9 @@ def main() -> int:
     return report.finish()
 
 
-def medians(unit: str, count: int, candidates: dict[str, Callable[[], float]]) -> dict[str, float]:
+def medians(
+    unit: str, count: int, candidates: Mapping[str, Callable[[], float]]
+) -> dict[str, float]:
     rounds = [{name: measure() for name, measure in candidates.items()} for _ in range(count)]
     result = {name: statistics.median(it[name] for it in rounds) for name in candidates}
     for name, median in result.items():
@@ -111,8 +139,72 @@ def idle_mib(binary: Path, scratch: Path, flags: Sequence[str]) -> float:
     with Agent(binary, scratch / f"idle-{time.monotonic_ns()}", flags=flags) as agent:
         pid = agent.json("status")["pid"]
         time.sleep(SETTLE_SECONDS)
-        lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-    return next(int(it.split()[1]) for it in lines if it.startswith("Rss:")) / 1024
+        return resident_mib(Path(f"/proc/{pid}"))
+
+
+def resident_mib(process: Path) -> float:
+    lines = (process / "smaps_rollup").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("Rss:")) / 1024
+
+
+def measure_helm(report: Report, binary: Path, rounds: int) -> None:
+    with start_cluster(binary, ONE_NODE) as cluster:
+        cluster.first.cli("image", "tag", cluster.first.load("nginx"), DEFAULT_IMAGE)
+        # Unpacks the image and starts the network.
+        install_chart(cluster, min(HELM_VERSIONS))
+        clients = {
+            f"Helm {major}": partial(install_chart, cluster, major) for major in HELM_VERSIONS
+        }
+        times = medians("s", rounds, clients)
+    for name, seconds in times.items():
+        with report.test(f"{name} installs the default chart in {seconds:.2f} s"):
+            if seconds >= MAX_HELM_SECONDS:
+                raise Failure(f"the target is under {MAX_HELM_SECONDS} s")
+
+
+def install_chart(cluster: Cluster, major: int) -> float:
+    helm, chart = Helm(major, cluster.kubectl()), cluster.scratch / f"chart{major}"
+    helm("create", chart)
+    started = time.monotonic()
+    helm.wait("install", "bench", chart)
+    seconds = time.monotonic() - started
+    helm.wait("uninstall", "bench")
+    wait_until_idle(cluster.first)
+    return seconds
+
+
+def measure_corpus(report: Report, binary: Path, folder: Path) -> None:
+    with start_cluster(binary, ONE_NODE) as cluster:
+        host, kubectl = cluster.first, cluster.kubectl()
+        corpus, busybox = Corpus(kubectl, folder), host.load("busybox")
+        for image in corpus.images:
+            host.cli("image", "tag", busybox, image)
+        host.cli("node", "cordon", host.name)
+        accepted = corpus.apply(kubectl)
+        time.sleep(SETTLE_SECONDS)
+        ours = resident_mib(host.path(Path(f"/proc/{host.json('status')['pid']}")))
+        print(f"{'agent':16}{ours:8.2f} MiB with {accepted} objects", flush=True)
+        theirs = control_plane_mib(corpus, replace(kubectl, config=cluster.scratch / "reference"))
+    with report.test(f"memory against kube-apiserver and etcd: {ours / theirs:.2f}"):
+        if ours / theirs > MAX_MEMORY_RATIO:
+            raise Failure(f"the target is at most {MAX_MEMORY_RATIO}")
+
+
+def control_plane_mib(corpus: Corpus, kubectl: Kubectl) -> float:
+    """Start kube-apiserver and etcd, configure `kubectl` for them, and apply the corpus."""
+    etcd, server, *_ = install_control_plane()
+    with apiserver.kube_apiserver(etcd, server, kubectl.config.parent) as client:
+        address = f"--server=https://127.0.0.1:{apiserver.PORT}"
+        kubectl("config", "set-cluster", "local", address, "--insecure-skip-tls-verify")
+        kubectl("config", "set-credentials", "admin", f"--token={client.token}")
+        kubectl("config", "set-context", "local", "--cluster=local", "--user=admin")
+        kubectl("config", "use-context", "local")
+        accepted = corpus.apply(kubectl)
+        time.sleep(SETTLE_SECONDS)
+        pids = run("pgrep", f"--parent={os.getpid()}", "--exact", "etcd|kube-apiserver").stdout
+        total = sum(resident_mib(Path("/proc", pid)) for pid in pids.split())
+    print(f"{'control plane':16}{total:8.2f} MiB with {accepted} objects", flush=True)
+    return total
 
 
 def start_natively(host: Host, jobs: int) -> float:

@@ -19,7 +19,7 @@ TIMEOUT = 40
 # Each host has its own /run.
 DOCKER_SOCKET = Path("/run/engine.sock")
 DOCKER_LISTEN = f"--docker-socket={DOCKER_SOCKET}"
-KUBERNETES_WORKLOADS = "cronjobs,jobs,daemonsets,deployments,pods"
+KUBERNETES_WORKLOADS = "cronjobs,jobs,daemonsets,deployments,statefulsets,pods"
 LOG_CHARS = 1500
 
 

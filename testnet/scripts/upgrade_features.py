@@ -105,6 +105,9 @@ class Features:
             for age, target in [("a new", new[-1]), ("an old", old[-1])]:
                 with report.test(f"{stage}: a volume moves to {age} node"):
                     self._check_move(target)
+        if new:
+            with report.test(f"{stage}: a pod with a hook needs all nodes upgraded"):
+                self._check_new_pod(new[-1], is_mixed=bool(old))
         for client in new[-1:] + old[-1:]:
             with report.test(f"{stage}: a secret updated at {client.name} reaches every replica"):
                 self._check_rotation(client, f"{stage} at {client.name}")
@@ -121,6 +124,15 @@ class Features:
         with report.test("the split claim keeps both copies when its pods restart"):
             self.nodes[0].cli("restart", "gallery")
             self._check_claim()
+
+    def _check_new_pod(self, client: Node, *, is_mixed: bool) -> None:
+        container = {"name": "main", "image": image_name("store"), "command": IDLE}
+        hook = {"lifecycle": {"preStop": {"exec": {"command": ["true"]}}}}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "hooked"}}
+        file = self.scratch / "hooked.yaml"
+        file.write_text(json.dumps({**pod, "spec": {"containers": [{**container, **hook}]}}))
+        result = client.cli("deploy", file, check=False)
+        expect(f"a refusal ({result.stderr})", result.returncode != 0, is_mixed)
 
     def _start(self, job: str, home: Node, *flags: str) -> None:
         """Start a service with a volume of the same name, and write that name to the volume."""

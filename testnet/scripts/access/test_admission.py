@@ -153,7 +153,7 @@ def _remove_workloads(lab: Lab) -> Iterator[None]:
         path = f"/v1/kubernetes/{resource}"
         for item in lab.api(lab.admin_token, f"GET {path}").json():
             name = "{namespace}/{name}".format_map(item["metadata"])
-            if not name.startswith("other/"):
+            if not name.startswith("other/") and name != "default/kubernetes":
                 expect_success(name, lab.api(lab.admin_token, f"DELETE {path}/{name}"))
     if jobs := job_ids(lab, ("allowed", "refused")):
         lab.cli("rm", "-f", *jobs)

@@ -27,7 +27,8 @@ def test_service_and_ingress_of_an_admin_only_deployment(lab: Lab, team: Caller)
 
     def ingress(name: str, target: str) -> Json:
         backend = {"service": {"name": target, "port": {"number": 80}}}
-        rule = {"host": f"{name}.test", "http": {"paths": [{"path": "/", "backend": backend}]}}
+        paths = [{"path": "/", "pathType": "Prefix", "backend": backend}]
+        rule = {"host": f"{name}.test", "http": {"paths": paths}}
         return manifest("Ingress", name, spec={"rules": [rule]})
 
     objects = [workload("Deployment", pods), service("admin", labels), ingress("admin", "admin")]

@@ -18,6 +18,7 @@ SETTINGS = {
     "process_users": "nobody,daemon",
     "registries": "registry.test/team,localhost",
     "require_memory_limit": "true",
+    "open": "true",
 }
 
 

@@ -9,7 +9,7 @@ from ..common import apt_install, expect, run, wait_until
 from ..frameworks.install import PYTHON, install_clients
 from ..frameworks.wire import bearer, request
 from ..kubernetes.install import install_kubectl
-from ..kubernetes.kubectl import EXAMPLES, LISTEN, PORT, eventually
+from ..kubernetes.kubectl import EXAMPLES, LISTEN, eventually
 from ..network.lab import background
 from .spark_cluster import TIMEOUT, Submitter
 from .spark_image import IMAGE, install_spark, spark_archive
@@ -79,13 +79,11 @@ def test_client_mode(submitter: Submitter) -> None:
 def test_cluster_mode(submitter: Submitter) -> None:
     kubectl = submitter.kubectl("cluster")
     arguments = ["--deploy-mode", "cluster", f"local:///opt/spark/{PI}", "12"]
-    kubectl("create", "secret", "generic", "kubeconfig", f"--from-file=config={kubectl.config}")
-    settings = {
-        INSTANCES: 3,
-        "spark.kubernetes.driver.master": f"https://{submitter.hosts[0].address}:{PORT}",
-        "spark.kubernetes.driver.secrets.kubeconfig": "/etc/kube",
-        "spark.kubernetes.driverEnv.KUBECONFIG": "/etc/kube/config",
-    }
+    kubectl("create", "serviceaccount", "spark")
+    kubectl(
+        "create", "rolebinding", "spark", "--clusterrole=edit", "--serviceaccount=cluster:spark"
+    )
+    settings = {INSTANCES: 3, "spark.kubernetes.authenticate.driver.serviceAccountName": "spark"}
     with submitter.submit("cluster", settings, *arguments) as spark:
         expect("nodes", sorted(set(submitter.wait_for_nodes("cluster", 4))), NODES)
         spark.wait()

@@ -182,6 +182,22 @@ exec "$@"
     },
 )
 
+PROMETHEUS = Recipe(
+    # Debian 12 builds it without Kubernetes service discovery.
+    packages=["prometheus/trixie"],
+    before="cd /etc/apt; sed -n 's/ bookworm / trixie /p' sources.list >sources.list.d/trixie.list",
+    after="rm /usr/bin/promtool; install -d -o nobody -g nogroup /prometheus",
+    config={
+        "Env": [PATH],
+        "Entrypoint": ["prometheus"],
+        "Cmd": ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"],
+        "ExposedPorts": {"9090/tcp": {}},
+        "User": "nobody",
+        "Volumes": {"/prometheus": {}},
+        "WorkingDir": "/prometheus",
+    },
+)
+
 RECIPES = {
     "nginx": NGINX,
     "postgres": POSTGRES,
@@ -189,4 +205,5 @@ RECIPES = {
     "python": PYTHON,
     "jvm": JVM,
     "sshd": SSHD,
+    "prometheus": PROMETHEUS,
 }

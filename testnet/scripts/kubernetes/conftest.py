@@ -1,3 +1,4 @@
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -5,6 +6,7 @@ import pytest
 
 from ..cluster import KUBERNETES_WORKLOADS, Cluster, Setup
 from ..common import apt_install
+from ..common.hosts import Host
 from .install import install_control_plane, install_kubectl
 from .kubectl import IMAGE, LISTEN, Kubectl, eventually
 from .real import ADMIN_CONFIG, control_plane, debian_archive
@@ -41,8 +43,14 @@ def server() -> str:
 
 
 @pytest.fixture
-def cluster_setup(server: str) -> Setup:
-    subset = Setup(flags=[LISTEN], install=install, prepare=prepare, reset=Cluster.recover)
+def node_count() -> int:
+    return 3
+
+
+@pytest.fixture
+def cluster_setup(server: str, node_count: int) -> Setup:
+    hosts = [Host] * node_count
+    subset = Setup([LISTEN], hosts, install=install, prepare=prepare, reset=Cluster.recover)
     if server == "real":
         return replace(subset, install=install_real, prepare=prepare_real)
     return subset
@@ -52,12 +60,12 @@ def cluster_setup(server: str) -> Setup:
 def target(request: pytest.FixtureRequest, cluster: Cluster, server: str) -> Iterator[Target]:
     """A new namespace. After the test, deleting its workloads must stop all its tasks."""
     real = server == "real"
-    name = request.function.__name__.removeprefix("test_").replace("_", "-")
+    name = "-".join(re.findall("[a-z0-9]+", request.node.name.removeprefix("test_")))
     if real:
         kubectl = Kubectl(install_kubectl(), cluster.scratch / ADMIN_CONFIG)
     else:
         kubectl = cluster.kubectl(role="deployer")
-    kubectl = replace(kubectl, namespace=f"{server}-{name}")
+    kubectl = replace(kubectl, namespace=name)
     target = Target(cluster.hosts, kubectl, cluster.scratch / kubectl.namespace, real)
     target.scratch.mkdir()
     kubectl("create", "namespace", kubectl.namespace)

@@ -3,15 +3,17 @@
 import base64
 import json
 import ssl
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from ..common import Arg, expect, run, wait_until
 from ..common.command import Result
 from ..common.hosts import Host
-from ..frameworks.wire import Json, bearer, request
+from ..frameworks.wire import Json, Reply, bearer, request
 
 EXAMPLES = Path(__file__).parents[3] / "node/examples"
 WEB = EXAMPLES / "kubernetes-web.yaml"
@@ -21,12 +23,23 @@ PORT = 6443
 LISTEN = f"--kube-listen=0.0.0.0:{PORT}"
 TIMEOUT = 60
 IDLE = "trap exit TERM; sleep 1d & wait"
+SERVE = "mkdir -p /www; hostname >/www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait"
+READY = {"readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}
+HOSTNAME = "kubernetes.io/hostname"
+RBAC = "rbac.authorization.k8s.io"
 API_VERSIONS = {
+    "ClusterRole": f"{RBAC}/v1",
+    "ClusterRoleBinding": f"{RBAC}/v1",
     "CronJob": "batch/v1",
     "DaemonSet": "apps/v1",
     "Deployment": "apps/v1",
+    "Eviction": "policy/v1",
     "Ingress": "networking.k8s.io/v1",
     "Job": "batch/v1",
+    "PodDisruptionBudget": "policy/v1",
+    "Role": f"{RBAC}/v1",
+    "RoleBinding": f"{RBAC}/v1",
+    "StatefulSet": "apps/v1",
 }
 
 
@@ -36,6 +49,14 @@ def eventually(what: str, actual: Callable[[], object], expected: object) -> Non
         return True
 
     wait_until(what, matches, TIMEOUT, interval=0.4)
+
+
+def stays(what: str, actual: Callable[[], object], expected: object, seconds: float = 1.5) -> None:
+    """Check that something does not happen."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        time.sleep(0.4)
+        expect(what, actual(), expected)
 
 
 def write_kubeconfig(host: Host, file: Path, *flags: str) -> Path:
@@ -53,8 +74,8 @@ class Kubectl:
 
     def argv(self, *args: Arg) -> list[Arg]:
         cache = self.config.with_name("kubectl-cache")
-        options = [f"--kubeconfig={self.config}", f"--cache-dir={cache}", "-n", self.namespace]
-        return [self.binary, *options, *args]
+        options = [f"--kubeconfig={self.config}", f"--cache-dir={cache}"]
+        return [self.binary, *options, f"--namespace={self.namespace}", *args]
 
     def run(self, *args: Arg, check: bool = True, stdin: str = "") -> Result:
         return run(*self.argv(*args), check=check, stdin=stdin, timeout=TIMEOUT + 10)
@@ -64,6 +85,22 @@ class Kubectl:
 
     def apply(self, *objects: Json) -> None:
         self("apply", "-f", "-", stdin="\n".join(map(json.dumps, objects)))
+
+    def patch(self, resource: str, change: Json) -> None:
+        self("patch", resource, "-p", json.dumps(change))
+
+    def sh(self, pod: str, script: str, container: str = "main") -> str:
+        return self("exec", pod, "-c", container, "--", "sh", "-ec", script).strip()
+
+    def containers(self, pod: str) -> dict[str, Json]:
+        """Return the status of each container and init container by name."""
+        status = self.get("pod", pod)["status"]
+        statuses = status.get("initContainerStatuses", []) + status.get("containerStatuses", [])
+        return {container["name"]: container for container in statuses}
+
+    def uids(self, *args: str) -> dict[str, str]:
+        items = self.get(*args)["items"]
+        return {item["metadata"]["name"]: item["metadata"]["uid"] for item in items}
 
     def get(self, *args: str) -> Any:
         return json.loads(self("get", *args, "-o", "json"))
@@ -108,15 +145,24 @@ class Kubectl:
         expect(f"phase of {name}, whose log is {log!r}", phase, "Succeeded")
         return log
 
-    def status(self, method: str, path: str, body: object = None, token: str | None = None) -> Json:
-        """Send a request that must fail, and return its `Status`, which kubectl does not print."""
-        config = json.loads(self("config", "view", "--raw", "-o", "json"))
+    @cached_property
+    def _settings(self) -> Any:
+        return json.loads(self("config", "view", "--raw", "-o", "json"))
+
+    def request(
+        self, method: str, path: str, body: object = None, token: str | None = None
+    ) -> Reply:
+        config = self._settings
         cluster = config["clusters"][0]["cluster"]
         authority = base64.b64decode(cluster["certificate-authority-data"]).decode()
         headers = bearer(config["users"][0]["user"]["token"] if token is None else token)
         address = cluster["server"].removeprefix("https://")
         tls = ssl.create_default_context(cadata=authority)
-        reply = request(address, method, path, body, headers, tls)
+        return request(address, method, path, body, headers, tls)
+
+    def status(self, method: str, path: str, body: object = None, token: str | None = None) -> Json:
+        """Send a request that must fail, and return its `Status`, which kubectl does not print."""
+        reply = self.request(method, path, body, token)
         what = f"{method} {path} ({reply.text[:300]})"
         expect(f"{what} fails", reply.status >= 400 and reply.text.startswith("{"), True)
         status: Json = json.loads(reply.text)
@@ -128,6 +174,10 @@ class Kubectl:
 def is_ready(pod: Json) -> bool:
     conditions = {it["type"]: it["status"] for it in pod["status"].get("conditions", [])}
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+def nodes_of(pods: list[Json]) -> list[str]:
+    return sorted(pod["spec"]["nodeName"] for pod in pods)
 
 
 def as_list(*objects: Json) -> str:
@@ -154,7 +204,25 @@ def pod(name: str, script: str, container: Json | None = None, **spec: object) -
 
 
 def workload(kind: str, pods: Json, **spec: object) -> Json:
-    """Return a Deployment, DaemonSet or Job that is named after the template's app."""
+    """Return a Deployment, StatefulSet, DaemonSet or Job that is named after the template's app."""
     labels = pods["metadata"]["labels"]
     selector = {} if kind == "Job" else {"selector": {"matchLabels": labels}}
     return manifest(kind, labels["app"], spec={**selector, "template": pods, **spec})
+
+
+def claim(name: str) -> Json:
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}
+    return manifest("PersistentVolumeClaim", name, spec=spec)
+
+
+def mounts(*volumes: str) -> Json:
+    """Return the container field that mounts each volume at /NAME."""
+    return {"volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in volumes]}
+
+
+def exec_probe(script: str, **fields: object) -> Json:
+    return probe(exec={"command": ["sh", "-ec", script]}, **fields)
+
+
+def probe(**fields: object) -> Json:
+    return {"periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 1, **fields}

@@ -1,12 +1,12 @@
 """What a test runs against."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ..common.hosts import Host
 from ..frameworks.wire import Json
-from .kubectl import Kubectl
+from .kubectl import Kubectl, write_kubeconfig
 
 
 @dataclass(frozen=True)
@@ -17,6 +17,17 @@ class Target:
     scratch: Path
     # The server is Kubernetes, whose virtual node has no exec and no Services.
     real: bool
+
+    def client(self, role: str, host: Host | None = None, *, limited: bool = False) -> Kubectl:
+        """Return a client with a new token, which `limited` confines to the test's namespace."""
+        host = host or self.hosts[0]
+        file = self.scratch / f"{host.name}-{role}{'-limited' if limited else ''}"
+        flags = ["--namespace", self.kubectl.namespace] if limited else []
+        return replace(self.kubectl, config=write_kubeconfig(host, file, "--role", role, *flags))
+
+    def host_of(self, pod: str) -> Host:
+        name = self.kubectl.get("pod", pod)["spec"]["nodeName"]
+        return next(host for host in self.hosts if host.name == name)
 
     def tasks(self) -> list[Json]:
         """Return Starling's unfinished tasks in the test's namespace."""

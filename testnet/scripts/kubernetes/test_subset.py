@@ -7,27 +7,26 @@ from functools import partial
 import pytest
 
 from ..common import expect, run, wait_until
-from ..frameworks.wire import Json
 from ..network.floating import ADDRESS
 from .kubectl import (
+    HOSTNAME,
     IDLE,
+    READY,
+    SERVE,
     TIMEOUT,
     WEB,
-    Kubectl,
     as_list,
+    claim,
     eventually,
     is_ready,
     manifest,
+    nodes_of,
     pod,
     template,
     workload,
     write_kubeconfig,
 )
 from .target import Target
-
-HOSTNAME = "kubernetes.io/hostname"
-SERVE = "mkdir -p /www; hostname >/www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait"
-READY = {"readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}
 
 
 def test_previous_log(target: Target) -> None:
@@ -36,7 +35,7 @@ def test_previous_log(target: Target) -> None:
     volume = {"volumeMounts": [{"name": "state", "mountPath": "/tmp"}]}
     volumes = [{"name": "state", "emptyDir": {}}]
     kubectl.apply(pod("again", script, volume, restartPolicy="Always", volumes=volumes))
-    eventually("the second start", lambda: kubectl("logs", "again"), "first\nsecond\n")
+    eventually("the second start", lambda: kubectl("logs", "again"), "second\n")
     expect("previous log", kubectl("logs", "--previous", "again"), "first\n")
 
 
@@ -71,7 +70,7 @@ def test_daemon_set(target: Target) -> None:
         workload("DaemonSet", template("each", f"echo $NODE; {IDLE}", {"env": [variable]}))
     )
     kubectl.rollout("daemonset/each")
-    expect("nodes of the pods", _nodes(kubectl.ready_pods("each", 3)), names)
+    expect("nodes of the pods", nodes_of(kubectl.ready_pods("each", 3)), names)
     expect("logs", sorted(kubectl("logs", "-l", "app=each").split()), names)
     expect("ready pods", [it["READY"] for it in kubectl.table("ds")], ["3"])
 
@@ -83,26 +82,25 @@ def test_node_selectors(target: Target) -> None:
         pod("labelled", IDLE, nodeSelector={"disk": "ssd"}),
         pod("huge", IDLE, {"resources": {"requests": {"cpu": "100"}}}),
     )
-    expect("node of the pinned pod", _nodes(kubectl.ready_pods("pinned", 1)), ["n2"])
+    expect("node of the pinned pod", nodes_of(kubectl.ready_pods("pinned", 1)), ["n2"])
     phases = {it["NAME"]: it["STATUS"] for it in kubectl.table("pods")}
     expect("phases", phases, {"pinned": "Running", "labelled": "Pending", "huge": "Pending"})
     first.cli("node", "label", last.name, "disk=ssd")
-    expect("node of the labelled pod", _nodes(kubectl.ready_pods("labelled", 1)), [last.name])
+    expect("node of the labelled pod", nodes_of(kubectl.ready_pods("labelled", 1)), [last.name])
     expect("nodes with the label", kubectl.names("nodes", "-l", "disk=ssd"), [last.name])
     expect("nodes of the tasks", target.nodes(), ["n2", last.name])
 
 
 def test_volume_claim(target: Target) -> None:
     kubectl = target.kubectl
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}
-    kubectl.apply(manifest("PersistentVolumeClaim", "data", spec=spec))
+    kubectl.apply(claim("data"))
     mount = {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}
     volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
     writer = "echo kept >/data/file"
     kubectl.output("writer", writer, mount, volumes=volumes, nodeSelector={HOSTNAME: "n3"})
     kubectl("delete", "pod", "writer")
     expect("file", kubectl.output("reader", "cat /data/file", mount, volumes=volumes), "kept\n")
-    expect("node of the reader", _nodes([kubectl.get("pod", "reader")]), ["n3"])
+    expect("node of the reader", nodes_of([kubectl.get("pod", "reader")]), ["n3"])
     expect("claims", [it["STATUS"] for it in kubectl.table("pvc")], ["Bound"])
 
     def native() -> list[str]:
@@ -211,8 +209,6 @@ def test_refusals(target: Target) -> None:
     for field, refused in {
         "iscsi": pod("refused", IDLE, mount, volumes=iscsi),
         "runtimeClassName": pod("refused", IDLE, runtimeClassName="gvisor"),
-        "lifecycle": pod("refused", IDLE, {"lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}),
-        "grpc": pod("refused", IDLE, {"readinessProbe": {"grpc": {"port": 80}}}),
         "memory": pod("refused", IDLE, {"resources": {"limits": {"memory": "much"}}}),
         "name": pod("Not_A_Name", IDLE),
     }.items():
@@ -242,20 +238,15 @@ def test_refusals(target: Target) -> None:
 
 
 def test_tokens(target: Target) -> None:
-    kubectl, host = target.kubectl, target.hosts[0]
+    kubectl = target.kubectl
     space = kubectl.namespace
     base = f"/api/v1/namespaces/{space}"
-
-    def client(role: str) -> Kubectl:
-        flags = ["--role", role, "--namespace", space]
-        return replace(kubectl, config=write_kubeconfig(host, target.scratch / role, *flags))
-
-    deployer, viewer = client("deployer"), client("viewer")
+    deployer, viewer = (target.client(role, limited=True) for role in ("deployer", "viewer"))
     context = json.loads(deployer("config", "view", "-o", "json"))["contexts"][0]["context"]
     expect("namespace of the context", context["namespace"], space)
     deployer.apply(manifest("Secret", "key", stringData={"a": "hidden"}), pod("idle", IDLE))
     viewer.wait("condition=Ready", "pod/idle")
-    shown = viewer("get", "secrets", "-o", "json")
+    shown = viewer.request("GET", f"{base}/secrets").text
     expect("a viewer sees the value", ["hidden" in shown, "aGlkZGVu" in shown], [False, False])
     for token in ("", "wrong"):
         expect(
@@ -325,13 +316,13 @@ def test_healing(target: Target) -> None:
         workload("Deployment", template("web", SERVE, READY), replicas=6),
         manifest("Service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 8080}]}),
     )
-    expect("the node has pods", victim.name in _nodes(kubectl.ready_pods("web", 6)), True)
+    expect("the node has pods", victim.name in nodes_of(kubectl.ready_pods("web", 6)), True)
     victim.power_off()
 
     def healed() -> set[str]:
         pods = [it for it in kubectl.get("pods")["items"] if is_ready(it)]
         expect("ready pods", len(pods), 6)
-        expect("a ready pod is on the lost node", victim.name in _nodes(pods), False)
+        expect("a ready pod is on the lost node", victim.name in nodes_of(pods), False)
         return {it["metadata"]["name"] for it in pods}
 
     names = wait_until("the pods to be replaced", healed, TIMEOUT, interval=0.4)
@@ -340,7 +331,3 @@ def test_healing(target: Target) -> None:
     script = "for i in $(seq 80); do timeout 2 wget -qO- http://web:8080/; done"
     fetch = partial(kubectl, "exec", min(names), "--", "sh", "-ec", script)
     eventually("all pods to answer", lambda: set(fetch().split()), names)
-
-
-def _nodes(pods: list[Json]) -> list[str]:
-    return sorted(it["spec"]["nodeName"] for it in pods)

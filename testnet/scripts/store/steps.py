@@ -112,7 +112,7 @@ def deployment(name: str, release: Release = V1, replicas: int = 1) -> Json:
 
 
 def values(kind: str, name: str, data: dict[str, str]) -> Json:
-    """Return a Secret or ConfigMap. An annotation has its content, which a Secret hides."""
+    """Return a Secret or ConfigMap. Annotations repeat its content, to expose a mixed merge."""
     encoded = {key: b64encode(text.encode()).decode() for key, text in data.items()}
     document = manifest(kind, name, data=encoded if kind == "Secret" else data)
     document["metadata"]["annotations"] = {f"content/{key}": text for key, text in data.items()}
@@ -167,11 +167,11 @@ def running(cluster: Cluster, name: str) -> list[Release]:
 
 
 def mounted(cluster: Cluster, name: str) -> list[dict[str, str]]:
-    """Return the files in /values of each replica."""
+    """Return the files in /values of each replica, without `..data` and its target."""
     found = []
     for process in processes(cluster, name):
         with suppress(FileNotFoundError, ProcessLookupError):
-            files = (process.path / "root/values").iterdir()
+            files = (process.path / "root/values").glob("[!.]*")
             found.append({file.name: file.read_text() for file in files})
     return found
 

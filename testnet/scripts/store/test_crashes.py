@@ -79,12 +79,6 @@ def crash_at_each_append(cluster, prefix, prepare, request, state, old, new):
     pytest.fail("the request never succeeded")
 
 
-def recreating(workload):
-    """The default strategy starts the replacement on another node, and there is none."""
-    workload["spec"]["strategy"] = {"type": "Recreate"}
-    return workload
-
-
 def find(cluster, kind, name):
     return cluster.kubectl().get(kind, "-l", f"app={name}")["items"]
 
@@ -101,7 +95,7 @@ def jobs(cluster, name):
 def test_deployment(cluster, verb, old, new):
     def write(release, name):
         if release:
-            cluster.kubectl().apply(recreating(deployment(name, release)))
+            cluster.kubectl().apply(deployment(name, release))
         else:
             cluster.kubectl()("delete", "deployment", name, "--ignore-not-found", "--wait=false")
 
@@ -138,7 +132,7 @@ def test_secret_with_a_user(cluster, verb, old, new):
 
     def prepare(name):
         write(old, name)
-        kubectl.apply(recreating(user_of("Secret", name)))
+        kubectl.apply(user_of("Secret", name))
 
     def state(name):
         stored = [
@@ -151,8 +145,8 @@ def test_secret_with_a_user(cluster, verb, old, new):
         )
 
     before = ([old], True, [old]) if old else ([], False, [])
-    # The values of a deleted Secret stay while a pod uses them.
-    after = ([new], True, [new]) if new else ([], True, [old])
+    # A running pod keeps the files of a deleted Secret.
+    after = ([new], True, [new]) if new else ([], False, [old])
     crash_at_each_append(
         cluster, f"keys-{verb}", prepare, partial(write, new), state, before, after
     )

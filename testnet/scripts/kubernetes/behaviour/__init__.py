@@ -1,0 +1,1 @@
+"""Compares the effects of accepted objects with the Kubernetes reference."""

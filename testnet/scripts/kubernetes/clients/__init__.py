@@ -1,0 +1,1 @@
+"""Runs Helm, k9s, Prometheus and other unmodified clients."""

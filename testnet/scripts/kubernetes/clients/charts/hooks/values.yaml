@@ -1,0 +1,2 @@
+# The exit code of the hook `before`.
+exitCode: 0

@@ -1,0 +1,4 @@
+# A change replaces the pods of both workloads.
+edition: first
+host: shop.test
+storageClass: ""
