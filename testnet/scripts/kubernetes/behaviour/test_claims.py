@@ -29,7 +29,9 @@ def test_existing_volume_outlives_its_claim(target):
 @pytest.mark.destroys_cluster
 def test_pod_keeps_its_copy_after_a_partition(target):
     first, second = (target.client("deployer", host) for host in target.hosts[:2])
-    target.hosts[1].load("busybox")
+    # Any node may create the pod, and must then resolve its image.
+    for host in target.hosts:
+        host.cli("image", "tag", host.load("busybox"), IMAGE)
     first.apply(database(claim("data")))
     eventually("the StatefulSet", partial(second.names, "statefulsets"), ["db"])
     with partitioned(target.hosts[0]):
