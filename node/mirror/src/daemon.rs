@@ -158,8 +158,8 @@ impl Daemon {
             Channel::accept(stream, &self.peers.config, |key| self.peers.identify(key))?;
         let hello = read_value(&mut channel.input)?;
         drop(handshake);
-        if let Hello::Blocks { volume, term, size } = hello {
-            return replica::serve(self.volume(volume), (node, term), size, channel);
+        if let Hello::Blocks { volume, term, size, greeting } = hello {
+            return replica::serve(self.volume(volume), (node, term), size, greeting, channel);
         }
         channel.socket.0.set_read_timeout(Some(2 * IDLE_FOR))?;
         loop {

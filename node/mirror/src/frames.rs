@@ -6,6 +6,7 @@
 use std::io::{self, Read, Write};
 
 use gossip_core::codec;
+use gossip_core::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +15,15 @@ use crate::Term;
 /// The largest write, frame or value.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
 
+/// Daemons of 0.2.0 (1ab78a3a) send none.
+pub(crate) type Greeting = Option<Box<mirror_core::Message<NodeId>>>;
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Hello {
     /// Protocol messages follow, each with its volume.
     Messages,
     /// The reply is a `Result` with a [`Welcome`].
-    Blocks { volume: u64, term: Term, size: u64 },
+    Blocks { volume: u64, term: Term, size: u64, greeting: Greeting },
 }
 
 /// What tells the primary how much to compare.
@@ -29,6 +33,8 @@ pub(crate) struct Welcome {
     pub(crate) image: u64,
     pub(crate) seal: Option<u64>,
     pub(crate) mount_mark: Vec<u8>,
+    pub(crate) checkpoint: Option<u64>,
+    pub(crate) greeting: Greeting,
 }
 
 /// The replica answers `Flush`, `Compare` and `Commit` with a frame of the same kind.
@@ -40,7 +46,8 @@ pub(crate) enum Kind {
     Flush,
     /// A region and its hashes. The reply has a bit for each block that differs.
     Compare,
-    /// The resync is complete.
+    /// The replica syncs all earlier writes, and stores the number as its checkpoint. The first one
+    /// completes the resync.
     Commit,
     Seal,
     Grow,

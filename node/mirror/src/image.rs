@@ -130,6 +130,10 @@ impl Image {
         self.size.load(Ordering::SeqCst)
     }
 
+    pub(crate) fn region_count(&self) -> u64 {
+        self.size() / REGION_BYTES
+    }
+
     pub(crate) fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
@@ -250,11 +254,23 @@ impl Image {
         locked(&self.access).writer += 1;
     }
 
-    fn write(&self, access: &mut Access, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    /// Ends the current stream, and removes the seal that it may have set.
+    pub(crate) fn invalidate(&self) -> io::Result<()> {
+        self.fence();
+        self.unseal(&mut locked(&self.access))
+    }
+
+    fn unseal(&self, access: &mut Access) -> io::Result<()> {
         if access.is_sealed {
             self.remove(SEAL)?;
         }
-        (access.is_sealed, access.hole) = (false, 0..0);
+        access.is_sealed = false;
+        Ok(())
+    }
+
+    fn write(&self, access: &mut Access, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.unseal(access)?;
+        access.hole = 0..0;
         if let Some(snapshot) = access.snapshot.upgrade() {
             snapshot.preserve(offset, bytes.len());
         }

@@ -16,7 +16,6 @@ mod client;
 mod control;
 mod daemon;
 mod device;
-mod dirty;
 mod frames;
 mod image;
 mod link;

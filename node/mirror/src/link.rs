@@ -2,17 +2,15 @@
 //!
 //! A region's hashes travel in the stream of writes, so both sides compare the same moment.
 
-use std::io::{self, Write as _};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gossip_core::id::NodeId;
-use mirror_core::Progress;
+use mirror_core::{Progress, Regions};
 
 use crate::channel::{Channel, Input, Socket};
-use crate::dirty::{Regions, bits};
 use crate::frames::{Frame, Hello, Kind, Welcome, invalid, read_value};
 use crate::image::{BLOCK_BYTES, REGION_BYTES};
 use crate::source::Source;
@@ -21,6 +19,8 @@ use crate::{LinkStatus, locked};
 
 pub(crate) const ALIVE_EVERY: Duration = Duration::from_millis(500);
 const RECONNECT_AFTER: Duration = Duration::from_millis(250);
+/// A replica that reconnects compares what was written since its last checkpoint.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
 /// How many regions are compared in one round trip.
 const BATCH: usize = 32;
 /// A replica that takes longer for a step of a resync has a stalled disk.
@@ -72,26 +72,28 @@ impl Link {
             volume: self.volume.id,
             term: self.source.term,
             size: self.source.image().size(),
+            greeting: self.volume.greeting(self.node)?,
         };
         let Channel { socket, mut input, output } = self.volume.peers.connect(self.node, &hello)?;
-        let welcome =
+        let mut welcome =
             read_value::<Result<Welcome, String>>(&mut input)?.map_err(io::Error::other)?;
+        self.volume.take_greeting(self.node, welcome.greeting.take())?;
         let regions = self.volume.check(self.source.attach(self.node, &welcome, output))?;
         self.report(Progress::Connected(self.node, welcome.incarnation))?;
         *locked(&self.handle.socket) = Some(socket.clone());
-        let ((sender, replies), confirmed) = (mpsc::sync_channel(BATCH), AtomicU64::new(0));
+        let (sender, replies) = mpsc::sync_channel(BATCH);
         let result = std::thread::scope(|scope| {
             let reader = scope.spawn(|| {
-                let result = self.read(input, sender, &confirmed);
+                let result = self.read(input, sender);
                 socket.close();
                 self.report(Progress::Disconnected(self.node)).and(result)
             });
-            let result = self.serve(&regions, &replies, &confirmed);
+            let result = self.serve(&regions, &replies);
             socket.close();
             reader.join().unwrap_or(Ok(())).and(result)
         });
         *locked(&self.handle.socket) = None;
-        self.source.stream().replicas.entry(self.node).and_modify(|replica| replica.output = None);
+        self.source.stream().outputs.remove(&self.node);
         result
     }
 
@@ -99,17 +101,11 @@ impl Link {
         self.volume.report(&self.source, progress).map(drop)
     }
 
-    fn read(
-        &self,
-        mut input: Input,
-        replies: SyncSender<u64>,
-        confirmed: &AtomicU64,
-    ) -> io::Result<()> {
+    fn read(&self, mut input: Input, replies: SyncSender<u64>) -> io::Result<()> {
         loop {
             match Frame::read(&mut input, &mut Vec::new())? {
                 Frame { kind: Kind::Alive, .. } => {}
                 Frame { kind: Kind::Flush, number, .. } => {
-                    confirmed.fetch_max(number, Ordering::SeqCst);
                     self.report(Progress::Confirmed(self.node, number))?;
                 }
                 Frame { number, .. } => replies.try_send(number).map_err(invalid)?,
@@ -118,20 +114,22 @@ impl Link {
     }
 
     fn send(&self, kind: Kind) -> io::Result<()> {
-        let mut stream = self.source.stream();
-        let output = stream.output(self.node)?;
-        Frame::new(kind, 0).write(output).and_then(|()| output.flush())
+        self.source.stream().send(self.node, Frame::new(kind, 0))
     }
 
-    fn serve(
-        &self,
-        regions: &Regions,
-        replies: &Receiver<u64>,
-        confirmed: &AtomicU64,
-    ) -> io::Result<()> {
+    fn checkpoint(&self, replies: &Receiver<u64>) -> io::Result<()> {
+        let (mut stream, checkpoint) = (self.source.stream(), rand::random());
+        stream.dirty.begin_checkpoint(self.node, checkpoint);
+        stream.send(self.node, Frame::new(Kind::Commit, checkpoint))?;
+        drop(stream);
+        let stored = replies.recv_timeout(REPLY_WITHIN).map_err(invalid)?;
+        self.source.stream().dirty.confirm_checkpoint(self.node, stored);
+        Ok(())
+    }
+
+    fn serve(&self, regions: &Regions, replies: &Receiver<u64>) -> io::Result<()> {
         let bytes = self.compare(regions, replies, Purpose::Resync)?;
-        self.send(Kind::Commit)?;
-        replies.recv_timeout(REPLY_WITHIN).map_err(invalid)?;
+        self.checkpoint(replies)?;
         self.report(Progress::Compared(self.node))?;
         self.volume.begin_flush(&self.source)?;
         tracing::info!(
@@ -142,17 +140,20 @@ impl Link {
             "resynced a replica"
         );
         self.set_percent(None);
+        let mut checkpointed = Instant::now();
         while replies.recv_timeout(ALIVE_EVERY) == Err(RecvTimeoutError::Timeout) {
             self.send(Kind::Alive)?;
             if locked(&self.handle.status).is_verifying {
-                self.compare(&Regions::all(self.source.image().size()), replies, Purpose::Verify)?;
+                let all = Regions::all(self.source.image().region_count());
+                self.compare(&all, replies, Purpose::Verify)?;
                 locked(&self.handle.status).is_verifying = false;
             }
-            let mut stream = self.source.stream();
-            let (confirmed, issued) = (confirmed.load(Ordering::SeqCst), stream.flush);
-            stream.replicas.entry(self.node).and_modify(|replica| {
-                replica.unconfirmed.note_confirmed(crate::now(), confirmed, issued)
-            });
+            if checkpointed.elapsed() >= CHECKPOINT_EVERY
+                && self.source.stream().dirty.needs_checkpoint(self.node)
+            {
+                self.checkpoint(replies)?;
+                checkpointed = Instant::now();
+            }
         }
         Ok(())
     }
@@ -202,7 +203,8 @@ impl Link {
     }
 
     fn send_blocks(&self, region: u64, mut blocks: u64) -> io::Result<()> {
-        while let Some(first) = bits(blocks).next() {
+        while blocks != 0 {
+            let first = u64::from(blocks.trailing_zeros());
             let count = (blocks >> first).trailing_ones();
             blocks &= !((u64::MAX >> (u64::BITS - count)) << first);
             let (offset, mut bytes) = (

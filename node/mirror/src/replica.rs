@@ -7,7 +7,7 @@ use std::time::Duration;
 use gossip_core::id::NodeId;
 
 use crate::channel::{Channel, Input, Output};
-use crate::frames::{Frame, Kind, Welcome, invalid, write_value};
+use crate::frames::{Frame, Greeting, Kind, Welcome, invalid, write_value};
 use crate::image::{HASH_BYTES, Writer};
 use crate::link::ALIVE_EVERY;
 use crate::volume::Volume;
@@ -21,11 +21,12 @@ pub(crate) fn serve(
     volume: io::Result<Arc<Volume>>,
     primary: (NodeId, Term),
     size: u64,
+    greeting: Greeting,
     channel: Channel,
 ) -> io::Result<()> {
     let Channel { socket, input, mut output } = channel;
     let ((writer, welcome), volume) =
-        match volume.and_then(|volume| Ok((volume.admit(primary, size)?, volume))) {
+        match volume.and_then(|volume| Ok((volume.admit(primary, size, greeting)?, volume))) {
             Ok(admitted) => admitted,
             Err(error) => return write_value(&mut output, &Err::<Welcome, _>(error.to_string())),
         };
@@ -62,6 +63,7 @@ impl Session<'_> {
         loop {
             let Frame { kind, number, bytes } = Frame::read(&mut input, &mut buffer)?;
             volume.check_primary(self.primary)?;
+            self.writer.check()?;
             match kind {
                 Kind::Write => {
                     volume.check(self.writer.write(number, bytes))?;
@@ -81,9 +83,12 @@ impl Session<'_> {
                 }
                 Kind::Commit => {
                     is_complete = volume.check(self.writer.commit()).map(|()| true)?;
-                    self.reply(kind, 0)?;
+                    volume.check(volume.save_checkpoint(&self.writer, number))?;
+                    self.reply(kind, number)?;
                 }
-                Kind::Seal if is_complete => volume.check(self.writer.set_seal(number))?,
+                Kind::Seal if is_complete && volume.is_in_sync()? => {
+                    volume.check(self.writer.set_seal(number))?
+                }
                 Kind::Grow if number > image.size() => image.allocate(number)?,
                 Kind::Alive | Kind::Flush | Kind::Seal | Kind::Grow => {}
             }

@@ -7,61 +7,49 @@ use std::io::{self, Write as _};
 use std::sync::{Mutex, MutexGuard};
 
 use gossip_core::id::NodeId;
+use mirror_core::{Baseline, DirtyRegions, Regions};
 
 use crate::channel::Output;
-use crate::dirty::{Regions, Unconfirmed};
 use crate::frames::{Frame, Kind, Welcome};
-use crate::image::{Image, Writer};
+use crate::image::{Image, REGION_BYTES, Writer};
 use crate::{Term, locked};
 
 pub(crate) struct Source {
     pub(crate) term: Term,
     writer: Writer,
-    /// The image's seal at the start of the term.
-    seal: Option<u64>,
     stream: Mutex<Stream>,
 }
 
-#[derive(Default)]
 pub(crate) struct Stream {
-    /// Since the start of the term.
-    written: Regions,
-    pub(crate) replicas: BTreeMap<NodeId, Replica>,
-    /// The last flush that was sent.
-    pub(crate) flush: u64,
+    pub(crate) dirty: DirtyRegions<NodeId>,
+    /// The connected replicas.
+    pub(crate) outputs: BTreeMap<NodeId, Output>,
     is_sealed: bool,
-}
-
-pub(crate) struct Replica {
-    /// Its incarnation and image.
-    identity: (u64, u64),
-    pub(crate) unconfirmed: Unconfirmed,
-    pub(crate) output: Option<Output>,
 }
 
 impl Stream {
     /// A replica that fails is disconnected, and its link reports that.
     fn broadcast(&mut self, frame: Frame<'_>) {
-        for replica in self.replicas.values_mut() {
-            replica.output.take_if(|output| {
-                frame.write(output).is_err()
-                    || (frame.kind != Kind::Write && output.flush().is_err())
-            });
-        }
+        self.outputs.retain(|_, output| {
+            frame.write(output).is_ok() && (frame.kind == Kind::Write || output.flush().is_ok())
+        });
     }
 
     pub(crate) fn output(&mut self, node: NodeId) -> io::Result<&mut Output> {
-        Ok(self
-            .replicas
-            .get_mut(&node)
-            .and_then(|replica| replica.output.as_mut())
-            .ok_or(io::ErrorKind::BrokenPipe)?)
+        Ok(self.outputs.get_mut(&node).ok_or(io::ErrorKind::BrokenPipe)?)
+    }
+
+    pub(crate) fn send(&mut self, node: NodeId, frame: Frame<'_>) -> io::Result<()> {
+        let output = self.output(node)?;
+        frame.write(output).and_then(|()| output.flush())
     }
 }
 
 impl Source {
     pub(crate) fn new(term: Term, writer: Writer) -> Self {
-        Self { term, seal: writer.image.seal(), writer, stream: Mutex::default() }
+        let dirty = DirtyRegions::new(writer.image.seal());
+        let stream = Stream { dirty, outputs: BTreeMap::new(), is_sealed: false };
+        Self { term, writer, stream: stream.into() }
     }
 
     pub(crate) fn image(&self) -> &Image {
@@ -84,19 +72,14 @@ impl Source {
         check()?;
         self.writer.write(offset, bytes)?;
         stream.is_sealed = false;
-        stream.written.mark(offset, bytes.len());
-        stream
-            .replicas
-            .values_mut()
-            .for_each(|replica| replica.unconfirmed.newer.mark(offset, bytes.len()));
+        let end = offset + bytes.len() as u64;
+        stream.dirty.mark(offset / REGION_BYTES..end.div_ceil(REGION_BYTES));
         stream.broadcast(Frame { kind: Kind::Write, number: offset, bytes });
         Ok(())
     }
 
     pub(crate) fn send_flush(&self, flush: u64) {
-        let mut stream = self.stream();
-        stream.flush = stream.flush.max(flush);
-        stream.broadcast(Frame::new(Kind::Flush, flush));
+        self.stream().broadcast(Frame::new(Kind::Flush, flush));
     }
 
     /// Sends all later writes to the replica. Returns the regions that must be compared.
@@ -108,15 +91,10 @@ impl Source {
     ) -> io::Result<Regions> {
         let (mut stream, identity) = (self.stream(), (welcome.incarnation, welcome.image));
         let is_untouched = welcome.mount_mark == self.image().mount_mark()?;
-        let unconfirmed = match stream.replicas.remove(&node) {
-            Some(known) if known.identity == identity && is_untouched => known.unconfirmed,
-            _ if self.seal.is_some() && self.seal == welcome.seal => {
-                Unconfirmed::new(stream.written.clone())
-            }
-            _ => Unconfirmed::new(Regions::all(self.image().size())),
-        };
-        let regions = unconfirmed.regions();
-        stream.replicas.insert(node, Replica { identity, unconfirmed, output: Some(output) });
+        let checkpoint = welcome.checkpoint.filter(|_| is_untouched);
+        let baseline = Baseline { identity, checkpoint, seal: welcome.seal };
+        let regions = stream.dirty.attach(node, baseline, self.image().region_count());
+        stream.outputs.insert(node, output);
         stream.broadcast(Frame::new(Kind::Grow, self.image().size()));
         Ok(regions)
     }

@@ -31,6 +31,8 @@ pub(crate) struct Header {
     pub(crate) image: Option<u64>,
     /// When this node last started to verify the copies, in Unix seconds.
     pub(crate) verified: u64,
+    /// The image has every write that its primary sent before this checkpoint.
+    pub(crate) checkpoint: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -74,6 +76,7 @@ impl StateFile {
             own: fingerprint(&file)?,
             image: image.map(Image::fingerprint),
             verified: crate::unix_seconds(),
+            checkpoint: None,
         };
         let mut stored = Stored::new(rand::random(), None);
         match found.into_iter().max_by_key(|(header, _)| header.sequence) {
@@ -95,7 +98,7 @@ impl StateFile {
                     && (is_whole || !is_in_sync);
                 let incarnation = if is_same { kept.incarnation } else { stored.incarnation };
                 (header.sequence, header.verified, stored) = (old.sequence, old.verified, kept);
-                stored.incarnation = incarnation;
+                (stored.incarnation, header.checkpoint) = (incarnation, old.checkpoint);
             }
             // Nothing says what the image contains.
             None => stored.is_diverged = true,

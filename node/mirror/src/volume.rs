@@ -10,9 +10,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use gossip_core::id::NodeId;
-use mirror_core::{Effect, Input, Machine, Progress};
+use mirror_core::{Effect, Incarnation, Input, Machine, Progress};
 
-use crate::frames::Welcome;
+use crate::frames::{Greeting, Welcome};
 use crate::image::{Image, Writer, fenced};
 use crate::link::{Handle, Link};
 use crate::peers::Peers;
@@ -175,8 +175,12 @@ impl Volume {
             state.machine.record().map(|record| record.version),
             Vec::new(),
         );
+        let incarnation = state.machine.stored().incarnation;
         state.machine.handle(now(), input, &mut effects);
-        let result = self.perform(state, effects).and_then(|()| self.follow(state));
+        let result = self
+            .check_incarnation(state, incarnation)
+            .and_then(|()| self.perform(state, effects))
+            .and_then(|()| self.follow(state));
         if let Some(record) =
             state.machine.record().filter(|record| Some(record.version) != version)
         {
@@ -194,6 +198,14 @@ impl Volume {
             self.changed.notify_all();
         }
         result.inspect_err(|error| self.close_locked(state, &error.to_string()))
+    }
+
+    fn check_incarnation(&self, state: &State, before: Incarnation) -> io::Result<()> {
+        if state.machine.stored().incarnation == before {
+            return Ok(());
+        }
+        tracing::warn!(volume = self.name(), "this disk was restored, so its copy needs a resync");
+        state.image.as_deref().map_or(Ok(()), Image::invalidate)
     }
 
     fn perform(&self, state: &mut State, effects: Vec<Effect<NodeId>>) -> io::Result<()> {
@@ -331,12 +343,34 @@ impl Volume {
             .ok_or_else(fenced)
     }
 
+    pub(crate) fn is_in_sync(&self) -> io::Result<bool> {
+        Ok(self.state()?.machine.is_in_sync())
+    }
+
+    pub(crate) fn greeting(&self, to: NodeId) -> io::Result<Greeting> {
+        Ok(self.state()?.machine.greeting(to))
+    }
+
+    pub(crate) fn take_greeting(&self, from: NodeId, greeting: Greeting) -> io::Result<()> {
+        greeting.map_or(Ok(()), |message| self.input(Input::Message(from, message)))
+    }
+
+    /// The writer must have synced the image.
+    pub(crate) fn save_checkpoint(&self, writer: &Writer, checkpoint: u64) -> io::Result<()> {
+        let state = &mut *self.state()?;
+        writer.check()?;
+        state.file.header.checkpoint = Some(checkpoint);
+        state.file.save(state.machine.stored())
+    }
+
     /// Gives the image to a new stream of the primary.
     pub(crate) fn admit(
         &self,
         (node, term): (NodeId, Term),
         size: u64,
+        greeting: Greeting,
     ) -> io::Result<(Writer, Welcome)> {
+        self.take_greeting(node, greeting)?;
         let mut state = self.state()?;
         if !state.machine.accepts(node, term) {
             return Err(io::Error::other("its copy has diverged, or it has another record"));
@@ -359,6 +393,8 @@ impl Volume {
                 image: image.fingerprint(),
                 seal: image.seal(),
                 mount_mark: image.mount_mark()?,
+                checkpoint: state.file.header.checkpoint,
+                greeting: state.machine.greeting(node),
             },
         ))
     }

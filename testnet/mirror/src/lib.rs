@@ -1,12 +1,14 @@
-//! Checks the protocol of replicated volumes. Both checks drive the machine that the daemon runs.
+//! Checks the protocol of replicated volumes. All checks drive the machine that the daemon runs.
 //!
 //! [`explore`] tries every way to add a few faults to a critical moment. [`simulate`] applies
-//! thousands of random ones, and then requires the volume to recover.
+//! thousands of random ones, and then requires the volume to recover. [`simulate_restores`] reverts
+//! disks to snapshots.
 
 mod checker;
 mod exhaustive;
 mod host;
 mod random;
+mod restores;
 #[cfg(test)]
 mod tests;
 mod world;
@@ -14,6 +16,7 @@ mod world;
 pub use self::checker::Violation;
 pub use self::exhaustive::explore;
 pub use self::random::simulate;
+pub use self::restores::simulate_restores;
 pub use self::world::Step;
 
 /// A bug that is injected around the machine. The first eight each break the invariant of that number.
@@ -29,4 +32,8 @@ pub enum Mutant {
     OverwritesDivergedCopy,
     ReconnectSkipsResend,
     ForgetsVotes,
+    /// A handshake shows neither stamps nor an outdated checkpoint.
+    TrustsRestoredReplica,
+    OnlyPrimaryKnowsStamps,
+    SealSurvivesWrite,
 }

@@ -13,11 +13,13 @@
 //! 8. A diverged copy is never overwritten.
 
 mod consensus;
+mod dirty;
 mod machine;
 mod record;
 mod tenure;
 
 pub use self::consensus::{Acceptor, Ballot, Vote};
+pub use self::dirty::{Baseline, DirtyRegions, Regions};
 pub use self::machine::{Body, Effect, Input, Machine, Message, Peer, Stored};
 pub use self::record::{Era, Incarnation, Node, Record, Term, Version};
 pub use self::tenure::{Goal, Progress, Tenure};

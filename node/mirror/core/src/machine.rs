@@ -41,6 +41,25 @@ impl<N: Node> Stored<N> {
             stamps: BTreeMap::new(),
         }
     }
+
+    fn message(&self, to: N, body: Body<N>) -> Option<Box<Message<N>>> {
+        let Self { incarnation, is_diverged, stamp, .. } = *self;
+        let (record, your_stamp) = (self.record.clone()?, self.stamps.get(&to).copied());
+        Some(Box::new(Message { incarnation, is_diverged, record, stamp, your_stamp, body }))
+    }
+
+    /// Returns whether it is new. The stamp of an incarnation is kept while that could be promoted,
+    /// because another restore may bring it back.
+    fn note_stamp(&mut self, node: N, incarnation: Incarnation, stamp: u64) -> bool {
+        let is_new = self.stamps.get(&node).is_none_or(|(of, seen)| match *of == incarnation {
+            true => *seen < stamp,
+            false => !self.record.as_ref().is_some_and(|record| record.is_in_sync(node, *of)),
+        });
+        if is_new {
+            self.stamps.insert(node, (incarnation, stamp));
+        }
+        is_new
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -59,7 +78,7 @@ pub enum Body<N: Node> {
     Ping(Millis, u64),
     /// Without the time, it grants no lease.
     Pong(Option<Millis>, u64),
-    /// Only the record matters.
+    /// Only the record and the stamps matter.
     Newer,
     Vote(Vote<N>),
 }
@@ -127,7 +146,7 @@ impl<N: Node> Machine<N> {
             .flat_map(|record| &record.holders);
         let (tenure, awaited) =
             (own.map(|_| Tenure::new()), holders.copied().filter(|node| *node != me).collect());
-        Self {
+        let mut machine = Self {
             me,
             nonce,
             stored,
@@ -141,7 +160,9 @@ impl<N: Node> Machine<N> {
             next_ping: now,
             next_try: now,
             outbox: Vec::new(),
-        }
+        };
+        machine.announce_stamp(now);
+        machine
     }
 
     pub fn stored(&self) -> &Stored<N> {
@@ -172,6 +193,11 @@ impl<N: Node> Machine<N> {
         self.record().is_some_and(is_primary) && !self.stored.is_diverged && !self.is_surplus()
     }
 
+    /// Both ends of a block stream handle the other's greeting first, which reveals a restored disk.
+    pub fn greeting(&self, to: N) -> Option<Box<Message<N>>> {
+        self.stored.message(to, Body::Newer)
+    }
+
     /// Whether other copies have replaced this node's, so that it can be deleted.
     pub fn is_surplus(&self) -> bool {
         !self.stored.is_diverged
@@ -196,7 +222,10 @@ impl<N: Node> Machine<N> {
             Input::Progress(progress) => {
                 self.tenure.iter_mut().for_each(|tenure| tenure.note_progress(now, progress))
             }
-            Input::Stamp => (self.stored.stamp, self.is_dirty) = (self.stored.stamp + 1, true),
+            Input::Stamp => {
+                (self.stored.stamp, self.is_dirty) = (self.stored.stamp + 1, true);
+                self.announce_stamp(now);
+            }
             Input::Mismatch => {
                 (self.stored.is_diverged, self.is_dirty) = (self.tenure.is_none(), true)
             }
@@ -207,24 +236,12 @@ impl<N: Node> Machine<N> {
             self.propose(now);
             self.ping(now);
         }
-        let Stored { incarnation, is_diverged, stamp, .. } = self.stored;
         out.extend(std::mem::take(&mut self.is_dirty).then_some(Effect::Save));
         let Some(record) = &self.stored.record else { return };
         self.tenure.iter_mut().for_each(|tenure| tenure.release(now, record));
-        out.extend(self.outbox.drain(..).map(|(to, body)| {
-            let your_stamp = self.stored.stamps.get(&to).copied();
-            Effect::Send(
-                to,
-                Box::new(Message {
-                    incarnation,
-                    is_diverged,
-                    record: record.clone(),
-                    stamp,
-                    your_stamp,
-                    body,
-                }),
-            )
-        }));
+        for (to, body) in self.outbox.drain(..) {
+            out.extend(self.stored.message(to, body).map(|message| Effect::Send(to, message)));
+        }
     }
 
     fn receive(&mut self, now: Millis, from: N, message: Message<N>) {
@@ -232,18 +249,12 @@ impl<N: Node> Machine<N> {
         if your_stamp
             .is_some_and(|(of, seen)| of == self.stored.incarnation && seen > self.stored.stamp)
         {
-            (self.stored.incarnation, self.tenure, self.proposal, self.is_dirty) =
-                (self.nonce, None, None, true);
+            // A snapshot with memory restores the nonce too, so that alone may not be new.
+            self.stored.incarnation = self.stored.incarnation.rotate_left(23) ^ self.nonce;
+            (self.tenure, self.proposal, self.is_dirty) = (None, None, true);
         }
-        if self
-            .stored
-            .stamps
-            .get(&from)
-            .is_none_or(|(of, seen)| *of != incarnation || *seen < stamp)
-        {
-            self.stored.stamps.insert(from, (incarnation, stamp));
-            self.is_dirty = true;
-        }
+        self.is_dirty |= self.stored.note_stamp(from, incarnation, stamp);
+        self.tenure.iter_mut().for_each(|tenure| tenure.note_incarnation(from, incarnation));
         self.peers.insert(from, Peer { heard: now, incarnation, is_diverged });
         self.awaited.remove(&from);
         match self.record().map(|own| own.version).cmp(&Some(record.version)) {
@@ -252,6 +263,20 @@ impl<N: Node> Machine<N> {
             std::cmp::Ordering::Greater => return self.outbox.push((from, Body::Newer)),
         }
         self.deliver(now, (from, incarnation), body);
+        // A restored node that learned of it only in a failover would lose its vote just then.
+        if self
+            .stored
+            .stamps
+            .get(&from)
+            .is_some_and(|(of, seen)| *of == incarnation && *seen > stamp)
+        {
+            self.outbox.push((from, Body::Newer));
+        }
+    }
+
+    /// Every voter must be able to reveal a restore, since the primary may be down by then.
+    fn announce_stamp(&mut self, now: Millis) {
+        self.broadcast(now, self.contacts(), Body::Newer);
     }
 
     fn send(&mut self, now: Millis, to: N, body: Body<N>) {

@@ -127,6 +127,11 @@ impl<N: Node> Tenure<N> {
         self.proposed.clear();
     }
 
+    /// What an earlier incarnation has confirmed says nothing about the copy.
+    pub(crate) fn note_incarnation(&mut self, node: N, incarnation: Incarnation) {
+        self.links.retain(|other, link| *other != node || link.incarnation == incarnation);
+    }
+
     pub(crate) fn note_proposal(&mut self, me: N, next: &Record<N>) {
         self.is_settled &= next.primary == me;
         self.proposed.extend(next.in_sync.clone());

@@ -9,7 +9,8 @@ use crate::commands::table::{columns, row};
 pub(super) fn run(args: &Sim) -> Report {
     let (mut writes, mut failed) = (0, Vec::new());
     for seed in args.first..args.first.saturating_add(args.seeds) {
-        match mirror_model::simulate(seed, None) {
+        let restores = mirror_model::simulate_restores(seed, None);
+        match restores.and_then(|()| mirror_model::simulate(seed, None)) {
             Ok(count) => writes += u64::from(count),
             Err(violation) => failed.push(format!("seed {seed}: {violation:?}")),
         }
