@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 600;
 
 /// What each package may depend on, of our own.
-const GRAPH: [(&str, &str, &[&str]); 12] = [
+const GRAPH: [(&str, &str, &[&str]); 13] = [
+    ("node/workspace-hack", "workspace-hack", &[]),
     ("node/mirror/core", "mirror-core", &[]),
     ("node/mirror", "mirror", &["gossip-core", "mirror-core", "runtime"]),
     ("testnet/mirror", "mirror-model", &["mirror-core"]),
@@ -105,7 +106,8 @@ fn packages_depend_on_each_other_as_designed() {
     for (dir, name, may) in GRAPH {
         let has = dependencies(dir);
         for other in own.keys() {
-            assert!(!has.contains(*other) || may.contains(other), "{name} depends on {other}");
+            let is_allowed = may.contains(other) || *other == "workspace-hack";
+            assert!(!has.contains(*other) || is_allowed, "{name} depends on {other}");
         }
         if dir.ends_with("/core") {
             for impure in IMPURE {

@@ -1,6 +1,7 @@
-"""Turns `cargo testnet NAME [WORD...]` into a pytest command."""
+"""Turns `.ci/test --suite NAME` and `cargo testnet NAME` into a pytest command."""
 
 import os
+import sys
 from itertools import takewhile
 from pathlib import Path
 from typing import NoReturn
@@ -30,3 +31,7 @@ def run_suite(name: str, description: str | None) -> NoReturn:
         os.execv(python, [python, *pytest])
 
     run_main(main)
+
+
+if __name__ == "__main__":
+    run_suite(sys.argv.pop(1), None)
