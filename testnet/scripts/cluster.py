@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from .common import Failure, apt_install, expect, image_archive, image_name, scratch_dir, wait_until
-from .common.hosts import HOST_PACKAGES, Host, host_cluster, wait_for_members
+from .common.hosts import HOST_PACKAGES, Host, HostKind, host_cluster, wait_for_members
 from .common.namespaces import private_namespaces
+from .common.venv import venv_python
 from .docker.client import Client, install_tools
 from .kubernetes.install import install_kubectl
 from .kubernetes.kubectl import IMAGE, LISTEN, Kubectl, write_kubeconfig
@@ -145,7 +146,7 @@ class Setup:
 
     # For `starling up` and `starling join`.
     flags: Sequence[str] = ()
-    hosts: Sequence[type[Host]] = (Host, Host, Host)
+    hosts: Sequence[HostKind] = (Host, Host, Host)
     disk_bytes: int = 4 << 30
     # Downloads tools and builds images. No later step has the machine's network.
     install: Callable[[], object] = lambda: None
@@ -176,6 +177,7 @@ def start_cluster(binary: Path, setup: Setup = ALL_CLIENTS) -> Iterator[Cluster]
     """Form a new cluster. During the block, this thread is in the cluster's private network."""
     apt_install(*HOST_PACKAGES, "procps")
     image_archive("busybox")
+    venv_python()
     setup.install()
     with private_namespaces(), scratch_dir() as scratch:
         setup.mount(scratch)

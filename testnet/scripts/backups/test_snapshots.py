@@ -8,7 +8,7 @@ import pytest
 
 from ..common import run, wait_until
 from ..compose.steps import cut_power
-from ..replication.faults import disk_filled
+from ..hardware import disk_filled
 from ..replication.steps import signal_mirror
 from ..volumes.steps import eventually
 from ..volumes.tree import MIB

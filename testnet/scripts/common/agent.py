@@ -49,6 +49,9 @@ class Agent:
     def up(self) -> None:
         self.cli("up", "--name", self.name, "--mdns=false", *self.flags)
 
+    def argv(self, *args: Arg) -> Sequence[Arg]:
+        return [*self.prefix, self.binary, *args]
+
     def cli(
         self,
         *args: Arg,
@@ -58,7 +61,7 @@ class Agent:
         cwd: Path | None = None,
     ) -> Result:
         """Run `starling ARGS` against this agent."""
-        argv = [*self.prefix, self.binary, *args]
+        argv = self.argv(*args)
         return run(*argv, check=check, timeout=timeout, stdin=stdin, env=self.env, cwd=cwd)
 
     def json(self, *args: Arg) -> Any:

@@ -10,8 +10,9 @@ import os
 import shutil
 import struct
 import subprocess
+import threading
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from .agent import Agent
 from .checks import Failure, expect, wait_until
 from .command import run
 
-HOST_PACKAGES = ["e2fsprogs", "iproute2", "nftables"]
+HOST_PACKAGES = ["e2fsprogs", "iproute2", "libfuse3-3", "nftables"]
 GATEWAY = "192.0.2.254"
 # Overcommitted, so that placement does not depend on the size of this machine.
 CAPACITY = ["--cpus", "8", "--memory", "8Gi"]
@@ -28,7 +29,7 @@ LOOP_MAJOR = 7
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
-# Arguments: the host name and the host's directory. A user namespace may mount /proc only if an
+# Arguments: the host's name, directory and device. A user namespace may mount /proc only if an
 # uncovered one exists, hence /run/proc. As init, `cat` reaps orphans by ignoring SIGCHLD, and its
 # exit kills the host. The host therefore cannot outlive the script.
 INIT = """
@@ -37,7 +38,7 @@ mount -t tmpfs -o mode=755 tmpfs /run
 mkdir /run/proc
 mount -t proc proc /run/proc
 mount --bind "$2/boot_id" /proc/sys/kernel/random/boot_id
-mount -o loop,noinit_itable "$2/disk.ext4" "$2/disk"
+mount -o loop,noinit_itable "$3" "$2/disk"
 echo booted
 exec env --ignore-signal=CHLD cat
 """
@@ -53,12 +54,18 @@ class Host(Agent):
         self.disk = self.directory / "disk"
         self.data = self.disk / "data"
         self.env["STARLING_DATA"] = str(self.data)
-        self._image = self.directory / "disk.ext4"
+        self.disk_image = self.directory / "disk.ext4"
+        # What the host mounts.
+        self.device = self.disk_image
+        # The host stays powered while another thread holds this.
+        self.power_lock = threading.Lock()
+        # Unwound when the cluster ends.
+        self.cleanup = ExitStack()
         self._init: subprocess.Popen[str] | None = None
         self.disk.mkdir()
-        with self._image.open("wb") as image:
+        with self.disk_image.open("wb") as image:
             image.truncate(disk_bytes)
-        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=16", self._image)
+        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=16", self.disk_image)
 
     @property
     def powered(self) -> bool:
@@ -69,7 +76,7 @@ class Host(Agent):
         (self.directory / "boot_id").write_text(f"{uuid.uuid4()}\n")
         unshare = ["unshare", "--net", "--pid", "--uts", "--mount-proc", "--kill-child"]
         init = subprocess.Popen(
-            [*unshare, "sh", "-ec", INIT, "sh", self.name, str(self.directory)],
+            [*unshare, "sh", "-ec", INIT, "sh", self.name, self.directory, self.device],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -99,21 +106,27 @@ class Host(Agent):
         run("ip", "link", "set", self.name, "down", check=False)
         self.fail_disk()
         run("ip", "link", "delete", self.name, check=False)
-        self._init.communicate(timeout=60)
-        self._init = None
+        with self.power_lock:
+            self._init.communicate(timeout=60)
+            self._init = None
         wait_until(
             f"the disk of {self.name} to be released",
-            lambda: not run("losetup", "--associated", self._image).stdout,
+            lambda: not run("losetup", "--associated", self.device).stdout,
             interval=0.05,
         )
 
+    def mounted_disk(self) -> Path:
+        """Return the root of the host's file system, and never that of this machine."""
+        root = self.path(self.disk)
+        device = root.stat().st_dev
+        if os.major(device) != LOOP_MAJOR or device == self.directory.stat().st_dev:
+            raise Failure(f"{self.disk} is not the disk of {self.name}")
+        return root
+
     def fail_disk(self) -> None:
         """Drop unsynced data, and fail all disk I/O until the next boot."""
-        disk = os.open(self.path(self.disk), os.O_RDONLY | os.O_DIRECTORY)
+        disk = os.open(self.mounted_disk(), os.O_RDONLY | os.O_DIRECTORY)
         try:
-            device = os.fstat(disk).st_dev
-            if os.major(device) != LOOP_MAJOR or device == self._image.stat().st_dev:
-                raise Failure(f"{self.disk} is not the disk of {self.name}")
             fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         finally:
             os.close(disk)
@@ -155,6 +168,10 @@ class Host(Agent):
         return "\n".join(log.splitlines()[-lines:])
 
 
+# A subclass of `Host`, or a `Hardware`.
+HostKind = Callable[[Path, Path, int, int], Host]
+
+
 @contextmanager
 def host_cluster(
     binary: Path,
@@ -162,20 +179,22 @@ def host_cluster(
     scratch: Path,
     disk_bytes: int = 4 << 30,
     flags: Sequence[str] = (),
-    kinds: Sequence[type[Host]] = (),
+    kinds: Sequence[HostKind] = (),
 ) -> Iterator[list[Host]]:
     """Form a cluster on a new bridge. Enter private namespaces first.
 
-    `flags` go to `starling up` and `starling join` on every host. `kinds` has each host's class.
+    `flags` go to `starling up` and `starling join` on every host. `kinds` has each host's kind.
     """
     # Tasks run the binary as other users, who may be unable to reach the original.
     installed = Path(shutil.copy(binary, scratch / "starling"))
     run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
     numbered = zip(range(1, size + 1), kinds or [Host] * size, strict=True)
-    hosts = [kind(installed, scratch, number, disk_bytes) for number, kind in numbered]
+    hosts = []
     with ExitStack() as cleanup:
-        for host in hosts:
+        for number, kind in numbered:
+            hosts.append(host := kind(installed, scratch, number, disk_bytes))
+            cleanup.enter_context(host.cleanup)
             cleanup.callback(_shut_down, host)
             host.flags = [*host.flags, *flags]
             host.power_on()

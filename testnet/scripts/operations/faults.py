@@ -14,6 +14,7 @@ from ..backups.repositories import path_repository
 from ..backups.steps import back_up, configure, new_volume
 from ..cluster import Cluster
 from ..common import apt_install, cached, expect, run
+from ..hardware import disk_filled
 from ..common.hosts import Host, partitioned, wait_for_members
 from ..frameworks.wire import Json
 from ..network.lab import certificate, dropping
@@ -177,26 +178,15 @@ def lost_node(host: Host) -> Fault:
 
 @contextmanager
 def filling_disk(host: Host) -> Fault:
-    with _disk_filled(host, 0.93):
+    usage = shutil.disk_usage(host.path(host.disk))
+    with disk_filled(host, free=(usage.used + usage.free) * 7 // 100):
         yield Expected("disk_filling", "warning", host.name, {"node": host.name})
 
 
 @contextmanager
 def full_disk(host: Host) -> Fault:
-    with _disk_filled(host, 1):
+    with disk_filled(host):
         yield Expected("disk_full", "critical", host.name, {"node": host.name})
-
-
-@contextmanager
-def _disk_filled(host: Host, share: float) -> Iterator[None]:
-    """Allocate blocks without writing them, so that this machine's own disk does not fill."""
-    filler = host.path(host.disk / "filler")
-    usage = shutil.disk_usage(filler.parent)
-    length = usage.free - int((usage.used + usage.free) * (1 - share))
-    # A request for all free blocks can fail after it has taken them.
-    run("fallocate", "--length", str(length), filler, check=share < 1)
-    yield
-    filler.unlink()
 
 
 @contextmanager

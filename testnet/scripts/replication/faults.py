@@ -1,7 +1,5 @@
 """The faults of the campaign. Each returns with all hosts powered and connected."""
 
-import errno
-import os
 import random
 import time
 from collections.abc import Callable, Iterator
@@ -10,6 +8,7 @@ from dataclasses import dataclass
 
 from ..common import Failure, run, wait_until
 from ..common.hosts import Host, partitioned, power_off_together
+from ..hardware import disk_filled
 from .databases import COMMIT_INTERVAL, Database
 from .steps import TIMEOUT, Roles, mirror_pids, signal_mirror
 
@@ -93,7 +92,9 @@ class Round:
 
     def full_disk(self) -> None:
         """Images are preallocated, so a killed mirror supplies the need to write new records."""
-        with disk_filled(self.random.choice(self._hosts)):
+        host = self.random.choice(self._hosts)
+        log(f"fill the disk of {host.name}")
+        with disk_filled(host):
             self._pause(0.5, 2)
             self.killed_mirror()
             self._pause(1, 5)
@@ -210,26 +211,6 @@ class Round:
 
     def _pause(self, shortest: float, longest: float) -> None:
         time.sleep(self.random.uniform(shortest, longest))
-
-
-@contextmanager
-def disk_filled(host: Host) -> Iterator[None]:
-    log(f"fill the disk of {host.name}")
-    filler = host.path(host.disk / "filler")
-    with filler.open("wb") as file:
-        step = 1 << 30
-        while step >= 4096:
-            try:
-                os.posix_fallocate(file.fileno(), filler.stat().st_size, step)
-            except OSError as error:
-                if error.errno != errno.ENOSPC:
-                    raise
-                step //= 2
-        os.fsync(file.fileno())
-    yield
-    host.path(host.disk / "filler").unlink()
-    # Otherwise a power cut would bring the file back.
-    run("sync", host.path(host.disk))
 
 
 # Faults with a quick recovery occur more often.

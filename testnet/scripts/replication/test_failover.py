@@ -1,7 +1,7 @@
 """Three hosts lose a node, an agent or a mirror."""
 
-import shutil
 import time
+from contextlib import ExitStack
 
 import pytest
 
@@ -17,7 +17,8 @@ from ..volumes.steps import (
     record,
     start_service,
 )
-from .faults import PROMOTION_DELAY, disk_filled
+from ..hardware import disk_filled
+from .faults import PROMOTION_DELAY
 from .steps import MIB, TIMEOUT, Service, Volume, mirror_pids, serve, signal_mirror
 
 
@@ -46,9 +47,9 @@ def test_failover_is_reported_only_once_the_replica_has_the_image(cluster, job):
     volume, service = Volume(cluster), Service()
     roles = volume.create(cluster.first)
     # A node that is low on disk space does not fetch images in advance.
-    fillers = [host.path(host.disk / "filler") for host in (roles.replica, roles.spare)]
-    for filler in fillers:
-        run("fallocate", "-l", str(shutil.disk_usage(filler.parent).free - 300 * MIB), filler)
+    low_on_space = cluster.cleanup.enter_context(ExitStack())
+    for host in (roles.replica, roles.spare):
+        low_on_space.enter_context(disk_filled(host, free=300 * MIB))
     image = f"{job}:1"
     roles.primary.cli("image", "import", busybox_layer(f"touch {job}"), image)
     start_service(cluster, service.name, "-v", "data:/data", image=image)
@@ -65,8 +66,7 @@ def test_failover_is_reported_only_once_the_replica_has_the_image(cluster, job):
         return {(it["healthy"], it["automatic_failover"], len(it["problems"])) for it in views}
 
     eventually("the reports", reports, {(True, False, 1)})
-    for filler in fillers:
-        filler.unlink()
+    low_on_space.close()
     eventually("the reports", reports, {(True, True, 0)})
     roles.primary.power_off()
     volume.wait_state(roles.replica, "primary")
