@@ -5,9 +5,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from ..common import run, wait_until
+from ..common import wait_until
 from ..common.hosts import partitioned, power_off_together
 from ..common.images import busybox_layer
+from ..hardware import disk_filled
 from ..volumes.steps import (
     BUSYBOX,
     eventually,
@@ -17,7 +18,6 @@ from ..volumes.steps import (
     record,
     start_service,
 )
-from ..hardware import disk_filled
 from .faults import PROMOTION_DELAY
 from .steps import MIB, TIMEOUT, Service, Volume, mirror_pids, serve, signal_mirror
 
@@ -28,7 +28,7 @@ def test_failover_and_return(cluster):
     service = serve(volume, roles.primary)
 
     def warns():
-        return volume.name in str(roles.spare.json("status").get("warnings"))
+        return volume.name in str(roles.spare.read("status").get("warnings"))
 
     assert not warns()
     roles.primary.power_off()
@@ -77,7 +77,6 @@ def test_failover_is_reported_only_once_the_replica_has_the_image(cluster, job):
     assert roles.replica.cli("exec", "db.1", "cat", "/data/rows").stdout.split() == service.rows
 
 
-@pytest.mark.slow
 def test_partitioned_primary_is_fenced(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
@@ -90,7 +89,6 @@ def test_partitioned_primary_is_fenced(cluster):
     service.expect_on(volume.wait_healthy().primary)
 
 
-@pytest.mark.slow
 def test_lost_copy_is_rebuilt(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
@@ -108,7 +106,6 @@ def test_lost_copy_is_rebuilt(cluster):
     service.expect_on(roles.spare)
 
 
-@pytest.mark.slow
 def test_three_copies_keep_min_copies_after_failover(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first, "--min-copies", "2", copies=3)
@@ -122,7 +119,6 @@ def test_three_copies_keep_min_copies_after_failover(cluster):
     service.expect_on(primary)
 
 
-@pytest.mark.slow
 def test_two_volumes_of_a_job_fail_over_together(cluster):
     n1, n2, n3 = cluster.hosts
     data, wal = Volume(cluster), Volume(cluster, "wal")
@@ -144,7 +140,6 @@ def test_two_volumes_of_a_job_fail_over_together(cluster):
     assert service.shell(host, "cat /wal/file") == "kept\n"
 
 
-@pytest.mark.slow
 def test_primary_with_full_disk_hands_over(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
@@ -156,7 +151,26 @@ def test_primary_with_full_disk_hands_over(cluster):
         service.expect_on(roles.replica)
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("needs_space", ["program", "image"])
+def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
+    """The agent has space for its journal, so the node still accepts work."""
+    volume, service = Volume(cluster), Service()
+    roles = volume.create(cluster.first)
+    start_service(cluster, "other", "-v", "data:/data")
+    expect_running(cluster, "other", roles.primary)
+    if needs_space == "image":
+        roles.primary.cli("rm", "other")
+    with disk_filled(roles.primary, free={"program": 12, "image": 24}[needs_space] * MIB):
+        if needs_space == "program":
+            task = {"on_start": "sleep 1; [ $(stat -fc %a /) -gt 8000 ]"}
+        else:
+            task = {"image": "large:1"}
+            layer = busybox_layer("yes | head -c 30M >large")
+            roles.replica.cli("image", "import", layer, task["image"])
+        start_service(cluster, service.name, "-v", "data:/data", through=roles.replica, **task)
+        service.expect_on(roles.replica)
+
+
 def test_primary_without_capacity_hands_over(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
@@ -168,7 +182,7 @@ def test_primary_without_capacity_hands_over(cluster):
     service.expect_on(roles.spare)
 
 
-@pytest.mark.parametrize("damage", ["truncated", pytest.param("zeroed", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("damage", ["truncated", "zeroed"])
 def test_damaged_primary_does_not_overwrite_its_replica(cluster, damage):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
@@ -219,7 +233,6 @@ def test_task_waits_without_in_sync_copy(cluster):
     service.expect_on(roles.primary)
 
 
-@pytest.mark.slow
 @pytest.mark.destroys_cluster
 def test_task_waits_after_node_rm(cluster):
     roles, service = _lose_last_in_sync_copy(Volume(cluster))
@@ -233,7 +246,6 @@ def test_task_waits_after_node_rm(cluster):
     service.expect_on(roles.replica)
 
 
-@pytest.mark.slow
 @pytest.mark.destroys_cluster
 def test_node_rm_after_failover(cluster):
     volume = Volume(cluster)

@@ -5,6 +5,7 @@
 mod calls;
 mod commands;
 pub(super) mod convert;
+mod full_disk;
 mod local;
 mod write_back;
 
@@ -19,7 +20,7 @@ use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
 use mirror::{Client, Config, Plan, Snapshot, Store, VolumePlan, VolumeStatus, mounts};
 use starling_core::Core;
-use starling_core::effect::VolumeChange;
+use starling_core::effect::{Now, VolumeChange};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -183,10 +184,10 @@ async fn pass(
     locals.values_mut().for_each(Local::reap);
     let failing: BTreeMap<_, _> = locals.iter().map(|(id, local)| (*id, local.failing())).collect();
     let (on_disk, connected) = (client.store.ids(), manager.agent.gossip.peers());
-    let look = move |core: &Core, _| {
+    let look = move |core: &Core, now: Now| {
         let state = core.state();
         let facts = Vec::from_iter(state.mirrors().map(|mirror| {
-            Facts::of(core, mirror, failing.get(&mirror.id).unwrap_or(&BTreeSet::new()))
+            Facts::of(core, now.wall, mirror, failing.get(&mirror.id).unwrap_or(&BTreeSet::new()))
         }));
         let members = state
             .nodes()

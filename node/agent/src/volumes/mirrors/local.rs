@@ -8,15 +8,16 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use gossip_core::fact::ClaimState;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
+use gossip_core::moment::WallTime;
 use gossip_core::volume::{OnDisk, VolumeCopy};
 use mirror::{Client, Goal, Record, Term, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::ledger::AllocationId;
 use starling_core::view::mirror_views::MirrorPlacement;
 
+use super::full_disk::{TaskHealth, is_too_full};
 use crate::agent::Agent;
 use crate::host::launch::naming;
 use crate::host::usage::Space;
@@ -41,14 +42,18 @@ pub(super) struct Facts {
     users: Vec<AllocationId>,
     /// Whether a task is using it that would not start again.
     has_last_run: bool,
-    /// Whether it has tasks, and none of them is running.
-    is_stalled: bool,
+    health: Vec<TaskHealth>,
     /// Each member's name and port.
     nodes: BTreeMap<NodeId, (String, u16)>,
 }
 
 impl Facts {
-    pub(super) fn of(core: &Core, mirror: &Mirror, failing: &BTreeSet<NodeId>) -> Self {
+    pub(super) fn of(
+        core: &Core,
+        now: WallTime,
+        mirror: &Mirror,
+        failing: &BTreeSet<NodeId>,
+    ) -> Self {
         let names_it = |spec: &gossip_core::spec::JobSpec| {
             spec.namespace == mirror.namespace
                 && spec
@@ -68,8 +73,7 @@ impl Facts {
             has_last_run: users.clone().any(|own| {
                 core.state().spec(&own.claim.generation.spec).is_some_and(|spec| spec.runs_once())
             }),
-            is_stalled: users.clone().map(|own| own.claim.state == ClaimState::Running).max()
-                == Some(false),
+            health: users.clone().map(|own| TaskHealth::of(&own.claim, now)).collect(),
             users: users.map(|own| own.id.clone()).collect(),
             nodes: core
                 .state()
@@ -104,6 +108,7 @@ pub(super) struct Local {
     /// When each node was first and last seen not to work.
     faults: BTreeMap<NodeId, (Instant, Instant)>,
     goal: Option<(Term, Goal)>,
+    is_too_full: bool,
     write_back: super::write_back::WriteBack,
 }
 
@@ -235,12 +240,10 @@ impl Local {
                 voters,
                 min_copies: replication.min_copies,
             }));
-        let is_full = || Space::under(agent.runtime.directory()).is_some_and(|disk| disk.is_full());
-        self.note_faults(
-            placement,
-            &report,
-            self.failure.is_none() && !(facts.is_stalled && is_full()),
-        );
+        // A handover first stops the tasks, which must not cancel it.
+        self.is_too_full = (self.is_too_full && successor.is_some())
+            || is_too_full(&facts.health, || Space::under(agent.runtime.directory()));
+        self.note_faults(placement, &report, self.failure.is_none() && !self.is_too_full);
         let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
         has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
     }
