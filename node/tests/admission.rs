@@ -51,7 +51,7 @@ fn a_removed_host_is_gone_everywhere_at_once_and_for_good() {
     fails(h3.run(&["--json", "run", "-d", "--exec", "--", "true"]), "removed");
     fails(h3.run(&["--json", "invite"]), "bad_invitation");
     until("it runs nothing any more", || {
-        h3.json(&["status"])["free"] == h3.json(&["status"])["capacity"]
+        h3.read("status")["free"] == h3.read("status")["capacity"]
     });
     // Neither of them forgets it.
     for host in [h3, h2, h1] {

@@ -3,7 +3,7 @@
 
 use crate::support::image;
 use crate::support::layers::{counted, fetch, fetched, load};
-use crate::support::{cluster, kill, until};
+use crate::support::{cluster, kill, until, until_promptly};
 
 /// Noise in a layer: a few hundred chunks.
 const NOISE: usize = 12 << 20;
@@ -52,7 +52,7 @@ fn a_fetch_goes_on_where_the_agent_before_was() {
     let hosts = cluster(2);
     let bytes = load(&hosts[0], "app:1", "first", NOISE);
     let mut child = fetch(&hosts[1], "app:1");
-    until("a part of it came", || counted(&hosts[1], "peer-unpacked") > 1 << 20);
+    until_promptly("a part of it came", || counted(&hosts[1], "peer-unpacked") > 1 << 20);
     hosts[1].crash_agent();
     // Whoever waited is told by the broken door.
     let _ = child.wait();
@@ -75,7 +75,7 @@ fn a_fetch_outlives_one_of_two_that_hold_it_and_the_agent_that_began_it() {
     let bytes = load(&hosts[0], "app:1", "first", NOISE);
     fetched(fetch(&hosts[1], "app:1"));
     let mut child = fetch(&hosts[2], "app:1");
-    until("a part of it came", || counted(&hosts[2], "peer-unpacked") > 2 << 20);
+    until_promptly("a part of it came", || counted(&hosts[2], "peer-unpacked") > 2 << 20);
     // No word from it any more, and none that it is gone.
     let cut = hosts[0].agent();
     kill(cut, "STOP");

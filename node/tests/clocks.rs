@@ -43,7 +43,7 @@ fn two_hosts_of_five_whose_clocks_are_years_off_work_like_the_others() {
     assert!(off[0] >= 9 && off[1] <= -9, "their clocks are off: {off:?}");
 
     let said = |host: &Host| {
-        let warnings = host.json(&["status"])["warnings"].to_string();
+        let warnings = host.read("status")["warnings"].to_string();
         ["ahead of those of most", "behind those of most"].map(|it| warnings.contains(it))
     };
     let [right, early, late] = [[false, false], [true, false], [false, true]];

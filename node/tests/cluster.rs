@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use crate::support;
-use crate::support::{Host, cluster, is_alive, kill, until};
+use crate::support::{Host, cluster, is_alive, kill, until, until_promptly};
 
 #[test]
 fn a_command_runs_somewhere_and_gives_its_output_and_exit_code_back() {
@@ -246,13 +246,13 @@ fn logs_of_a_service_that_was_started_often_tell_its_last_starts_and_go_on_with_
     let started = || -> u32 {
         std::fs::read_to_string(&count).ok().and_then(|n| n.trim().parse().ok()).unwrap_or(0)
     };
-    until("it runs often", || started() >= 2);
+    until_promptly("it runs often", || started() >= 2);
     let followers = hosts.iter().map(|host| {
         let mut command = host.command(&["logs", "-f", "flaky"]);
         command.stdout(Stdio::piped()).spawn().expect("follows")
     });
     let mut followers: Vec<_> = followers.collect();
-    until("it was started six times", || started() >= 6);
+    until_promptly("it was started six times", || started() >= 6);
     for host in &hosts {
         let told = host.run(&["logs", "flaky"]);
         assert!(told.err.contains("flaky.1 was restarted"), "the gap is reported: {told:?}");

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::support::{Host, Told, send, until};
+use crate::support::{Host, Told, send, until, until_promptly};
 use rustix::process::Signal;
 
 /// More than comes before a test has seen in a directory that it comes.
@@ -51,7 +51,7 @@ fn a_copy_out_that_is_broken_off_leaves_nothing_here() {
         }
         let there = listed(here.path());
         let child = copy(&host, "t:large", to);
-        until("some of it is here", || {
+        until_promptly("some of it is here", || {
             listed(here.path()).iter().any(|(_, bytes)| *bytes > 1 << 20)
         });
         send(Signal::INT, &child);
@@ -63,7 +63,9 @@ fn a_copy_out_that_is_broken_off_leaves_nothing_here() {
     // The task ends in the midst of it.
     let there = listed(here.path());
     let child = copy(&host, "t:large", to);
-    until("some of it is here", || listed(here.path()).iter().any(|(_, bytes)| *bytes > 1 << 20));
+    until_promptly("some of it is here", || {
+        listed(here.path()).iter().any(|(_, bytes)| *bytes > 1 << 20)
+    });
     host.run(&["stop", "t"]).ok();
     let told: Told = child.wait_with_output().expect("it ends").into();
     assert_ne!(told.code, 0, "{told:?}");
@@ -100,7 +102,7 @@ fn a_copy_in_that_is_broken_off_or_refused_leaves_nothing_there() {
         let mut child = command.stdin(Stdio::piped()).spawn().expect("it runs");
         let mut rest = child.stdin.take().expect("a pipe");
         rest.write_all(&begun).expect("it reads");
-        until("some of it is there", is_coming);
+        until_promptly("some of it is there", is_coming);
         send(signal, &child);
         assert!(!child.wait().expect("it ends").success());
         drop(rest);

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use crate::support::archive::Recipe;
 use crate::support::image::{beside, text};
 use crate::support::registry::Registry;
-use crate::support::{Host, Told, until};
+use crate::support::{Host, Told, until_promptly};
 
 /// Much more than the image's own programs pack to, so that only this drips.
 const LARGE: usize = 24 << 20;
@@ -41,7 +41,7 @@ fn pulls_that_drip_give_their_turns_back_and_say_why() {
     registry.shelf.drip_over(LARGE / 2);
     let dripping: Vec<_> =
         (1..=TURNS).map(|turn| pull(&host, &format!("{at}/app:{turn}"))).collect();
-    until("all turns are taken", || registry.shelf.drips() == TURNS);
+    until_promptly("all turns are taken", || registry.shelf.drips() == TURNS);
     // Whoever comes then waits, and is served all the same.
     let told: Told = pull(&host, &small).wait_with_output().expect("it ends").into();
     told.ok();

@@ -4,7 +4,7 @@
 use crate::support::disk::SmallDisk;
 use crate::support::image;
 use crate::support::layers;
-use crate::support::{Host, until};
+use crate::support::{Host, until, until_promptly};
 
 /// More than the small disk has.
 const LONG: usize = 96 << 20;
@@ -35,8 +35,8 @@ fn what_one_host_has_no_room_for_another_runs() {
     small.join(&has.invite(1));
     // Only the small one has room for it, until its image is fetched.
     has.run(&["run", "-d", "--name", "app", "--network", "none", "big:1"]).ok();
-    until("it is given back", || {
-        let all = has.json(&["ps", "-a", "app"]).to_string();
+    until_promptly("it is given back", || {
+        let all = has.read("tasks?all=true&job=app").to_string();
         assert!(!all.contains("\"failed\""), "{all}");
         all.contains("\"given back\"")
     });
@@ -44,7 +44,7 @@ fn what_one_host_has_no_room_for_another_runs() {
     assert!(told.contains("h2") && told.contains("cannot fetch"), "{told}");
     has.run(&["stop", &filler]).ok();
     until("it has run", || {
-        let all = has.json(&["ps", "-a", "app"]);
+        let all = has.read("tasks?all=true&job=app");
         let items = all["items"].as_array().cloned().unwrap_or_default();
         items.iter().any(|task| task["node_name"] == "h3" && task["state"] == "succeeded")
     });

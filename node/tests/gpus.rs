@@ -67,7 +67,7 @@ fn hosts() -> [Host; 2] {
     let token = hosts[0].invite(1);
     with(&hosts[1], &describe(&hosts[1], 2), &["join", &token]).ok();
     until("each knows what the other has", || {
-        let nodes = hosts[0].json(&["node", "ls"]);
+        let nodes = hosts[0].read("nodes");
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
         let gpus =
             |of: &str| items.iter().filter_map(|node| node[of]["gpus"].as_u64()).sum::<u64>();
@@ -78,7 +78,7 @@ fn hosts() -> [Host; 2] {
 
 /// The GPUs that the running tasks of a job have.
 fn gpus(host: &Host, job: &str) -> Vec<String> {
-    let listing = host.json(&["ps", job]);
+    let listing = host.read(&format!("tasks?job={job}"));
     let tasks = listing["items"].as_array().cloned().unwrap_or_default();
     let running = tasks.iter().filter(|task| task["state"] == "running");
     let gpus = running.flat_map(|task| task["gpus"].as_array().cloned().unwrap_or_default());

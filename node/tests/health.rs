@@ -18,7 +18,7 @@ fn open_file(host: &Host, name: &str) -> PathBuf {
 }
 
 fn task(host: &Host, job: &str) -> serde_json::Value {
-    host.json(&["ps", "-a", job])["items"][0].clone()
+    host.read(&format!("tasks?all=true&job={job}"))["items"][0].clone()
 }
 
 fn health(host: &Host, job: &str) -> String {

@@ -17,7 +17,7 @@ use crate::support::disk::SmallDisk;
 use crate::support::image;
 use crate::support::image::{beside, text};
 use crate::support::terminal::Terminal;
-use crate::support::{Host, Told, kill, until};
+use crate::support::{Host, Told, kill, until, until_promptly};
 
 /// Long enough to be met in the midst of, by whoever looks every few milliseconds.
 const LONG: usize = 192 << 20;
@@ -52,7 +52,7 @@ fn joined(founder: &Host, name: &str) -> Host {
     let host = Host::new(name);
     host.join(&founder.invite(1));
     until("they know each other", || {
-        let nodes = founder.json(&["node", "ls"]);
+        let nodes = founder.read("nodes");
         let items = nodes["items"].as_array().cloned().unwrap_or_default();
         items.iter().any(|node| node["name"] == name && node["free"].is_object())
     });
@@ -218,7 +218,7 @@ fn an_image_of_a_service_between_two_starts_is_in_use() {
     let (archive, _) = Recipe::small("app:1").make(&beside(&host, "image"));
     load(&host, &archive);
     run(&host, &["-d", "--name", "web", "--replicas", "1", "app:1", "sh", "-c", "exit 1"]).ok();
-    until("it waits for its next start", || {
+    until_promptly("it waits for its next start", || {
         host.tasks("web").iter().any(|(_, _, state)| state == "restarting")
     });
     let told = host.run(&["--json", "image", "rm", "app:1"]);
@@ -245,7 +245,7 @@ fn a_fetch_goes_on_with_another_host_when_the_first_one_dies() {
     let third = joined(&founder, "h3");
     let mut command = third.command(&["run", "--network", "none", "big:1"]);
     let running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
-    until("the third one fetches", || is_staging(&third));
+    until_promptly("the third one fetches", || is_staging(&third));
     // Whoever sends, it ends for both; only one comes back.
     let (first, second) = (founder.agent(), spare.agent());
     kill(first, "STOP");
@@ -266,7 +266,7 @@ fn a_fetch_whose_only_holder_died_goes_on_when_that_is_back() {
     let (founder, other) = full_and_lacking();
     let mut command = other.command(&["run", "--network", "none", "big:1"]);
     let running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
-    until("the other one fetches", || is_staging(&other));
+    until_promptly("the other one fetches", || is_staging(&other));
     founder.kill_all();
     founder.up();
     let told: Told = running.wait_with_output().expect("it ends").into();
@@ -280,7 +280,7 @@ fn a_stop_calls_a_fetch_off_at_once() {
     }
     let (founder, other) = full_and_lacking();
     run(&other, &["-d", "--name", "web", "--replicas", "1", "big:1", "sleep", "9999"]).ok();
-    until("the other one fetches", || is_staging(&other));
+    until_promptly("the other one fetches", || is_staging(&other));
     let holder = founder.agent();
     kill(holder, "STOP");
     // There is nobody who could confirm it.
@@ -296,7 +296,7 @@ fn a_node_goes_down_although_a_fetch_waits_for_somebody() {
     }
     let (founder, other) = full_and_lacking();
     run(&other, &["-d", "--name", "web", "big:1", "sleep", "9999"]).ok();
-    until("the other one fetches", || is_staging(&other));
+    until_promptly("the other one fetches", || is_staging(&other));
     kill(founder.agent(), "STOP");
     let began = Instant::now();
     other.run(&["down", "--stop-tasks"]).ok();
@@ -462,7 +462,7 @@ fn a_task_whose_image_does_not_fit_waits_and_it_is_said_why_and_what_helps() {
     let Some(_disk) = SmallDisk::of(&other, "size=96m") else { return };
     other.join(&founder.invite(1));
     until("they know each other", || {
-        let items = founder.json(&["node", "ls"])["items"].clone();
+        let items = founder.read("nodes")["items"].clone();
         let items = items.as_array().cloned().unwrap_or_default();
         items.iter().any(|node| node["name"] == "h2" && node["free"].is_object())
     });

@@ -79,7 +79,7 @@ fn a_node_takes_no_new_work_once_it_is_cordoned_and_is_empty_once_it_is_drained(
     });
     hosts[2].run(&["node", "uncordon", "h2", "h3"]).ok();
     until("that is known", || {
-        let all = hosts[0].json(&["node", "ls"]);
+        let all = hosts[0].read("nodes");
         let mut all = all["items"].as_array().into_iter().flatten();
         all.all(|it| it["cordoned"] != true && it["declines"] != true)
     });

@@ -99,7 +99,7 @@ fn a_copy_outlives_most_of_its_first_witnesses_and_the_death_of_a_later_one() {
     let run = ["run", "-d", "--name", "single", "--on-loss", "never-twice", "--replicas", "1"];
     let here = ["--constraint", "node.hostname==h1", "--exec", "--", "sleep", "1000"];
     hosts[0].run(&[&run[..], &here].concat()).ok();
-    let witnesses = |host: &Host| host.json(&["why", "single"])["witnesses"].to_string();
+    let witnesses = |host: &Host| host.read("jobs/single/why")["witnesses"].to_string();
     for (old, new) in [(1, "h4"), (2, "h5")] {
         hosts.push(Host::new(new));
         hosts[old + 2].join(&hosts[0].invite(1));

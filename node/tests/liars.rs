@@ -76,7 +76,7 @@ fn all_but_one_full(count: usize) -> Vec<Host> {
     last.join(&hosts[0].invite(1));
     until("all know it", || {
         hosts.iter().all(|host| {
-            let nodes = host.json(&["node", "ls"]);
+            let nodes = host.read("nodes");
             let items = nodes["items"].as_array().cloned().unwrap_or_default();
             items.len() == count && items.iter().all(|node| node["free"].is_object())
         })
@@ -219,7 +219,7 @@ fn one_whose_layers_claim_other_lengths_costs_time_alone() {
         liar.up();
         until("they hear of each other", || {
             [liar, honest].iter().all(|host| {
-                let nodes = host.json(&["node", "ls"]);
+                let nodes = host.read("nodes");
                 let items = nodes["items"].as_array().cloned().unwrap_or_default();
                 items.len() == 3 && items.iter().all(|node| node["state"] == "ready")
             })

@@ -12,7 +12,7 @@ fn shell(host: &Host, words: &str, line: &str) -> Told {
 }
 
 fn task(host: &Host, job: &str) -> serde_json::Value {
-    host.json(&["ps", job])["items"][0].clone()
+    host.read(&format!("tasks?job={job}"))["items"][0].clone()
 }
 
 #[test]

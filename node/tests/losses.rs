@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::support::{Host, cluster, kill, until};
+use crate::support::{Host, cluster, kill, until, until_promptly};
 
 fn run(host: &Host, flags: &str, command: &[&str]) {
     let flags: Vec<_> = flags.split(' ').collect();
@@ -47,7 +47,7 @@ fn the_original_stays_where_its_job_says_so() {
     until("one runs on each", || hosts[0].places("web") == ["h1", "h2"]);
     let agent = hosts[1].agent();
     kill(agent, "STOP");
-    until("it is replaced", || hosts[0].places("web") == ["h1", "h1"]);
+    until_promptly("it is replaced", || hosts[0].places("web") == ["h1", "h1"]);
     kill(agent, "CONT");
     until("its replacement is gone", || {
         hosts.iter().all(|it| it.tasks("web").len() == 2 && it.places("web") == ["h1", "h2"])
@@ -73,6 +73,6 @@ fn a_task_that_ends_well_because_its_host_is_shut_down_is_not_done() {
     until("it runs", || supervisor().is_some());
     kill(supervisor().expect("it said so"), "TERM");
     until("it runs anew", || {
-        hosts[0].json(&["ps"])["items"][0]["restarts"] == 1 && hosts[0].running("long") == 1
+        hosts[0].read("tasks")["items"][0]["restarts"] == 1 && hosts[0].running("long") == 1
     });
 }

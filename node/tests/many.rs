@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::support::{Host, cluster, kill, until};
+use crate::support::{Host, LOOK_EVERY, cluster, kill, until};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::watch::{FULL_MAX, WATCHED};
 use serde_json::Value;
@@ -24,7 +24,7 @@ const KNOCKING: Duration = Duration::from_secs(3);
 
 /// The names of the hosts that one lists, and of which this holds.
 fn listed(host: &Host, holds: impl Fn(&Value) -> bool) -> BTreeSet<String> {
-    let nodes = host.json(&["node", "ls"]);
+    let nodes = host.read("nodes");
     let items = nodes["items"].as_array().into_iter().flatten().filter(|it| holds(it));
     items.map(|it| it["name"].as_str().expect("a name").to_owned()).collect()
 }
@@ -90,6 +90,7 @@ fn a_copy_gets_in_nowhere(twin: Host, saved: &str) {
     let end = Instant::now() + KNOCKING;
     while Instant::now() < end {
         assert_eq!(connected(&twin), BTreeSet::new());
+        std::thread::sleep(LOOK_EVERY);
     }
 }
 

@@ -20,7 +20,7 @@ impl Operator {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
+        let mut command = Command::new(crate::support::client());
         command.args(words).env("XDG_CONFIG_HOME", self.0.path()).env("HOME", self.0.path());
         command.env("STARLING_DATA", self.0.path().join("data")).env_remove("STARLING_SOCKET");
         command

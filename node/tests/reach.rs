@@ -6,6 +6,7 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use crate::support::api;
 use crate::support::spaces::{Spaces, skipped};
 use serde_json::Value;
 
@@ -59,8 +60,7 @@ fn homes(test: &str, ports: Ports) -> Result<Spaces, String> {
 
 /// How a host is connected to each of the others, by their names.
 fn ways(spaces: &Spaces, from: &str) -> Vec<(String, String)> {
-    let told = spaces.starling(from, &["--json", "node", "ls"]);
-    let nodes: Value = serde_json::from_slice(&told.stdout).unwrap_or_default();
+    let nodes = api::get(&spaces.data(from), "nodes").unwrap_or_default();
     let items = nodes["items"].as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let others = items.iter().filter(|node| node["me"] != true && node["state"] == "ready");
@@ -123,7 +123,7 @@ fn two_that_cannot_reach_each_other_work_through_a_third_and_outlive_a_move() {
     spaces.ip("home2", "route replace default via 192.168.1.1").expect("a way out");
     let moved = Instant::now();
     let before = last(&spaces);
-    spaces.until("its output goes on", |spaces| last(spaces) > before + 3);
+    spaces.until_promptly("its output goes on", |spaces| last(spaces) > before + 3);
     assert!(moved.elapsed() < NOTICED_WITHIN, "{:?}", moved.elapsed());
     spaces.until("all say where it is", |spaces| {
         spaces.ok("home1", &["node", "inspect", "home2"]).contains("192.168.1.77")
@@ -152,12 +152,15 @@ fn crashes_move_nothing(test: &str, ports: Ports, over: &str) {
         let status: Value =
             serde_json::from_str(&spaces.ok(host, &["--json", "status"])).expect("JSON");
         spaces.exec(host, &["sh", "-c", &format!("kill -9 {}", status["pid"])]).expect("killed");
-        spaces.until("it is gone", |spaces| !spaces.starling(host, &["ps"]).status.success());
+        spaces.until_promptly("it is gone", |spaces| {
+            !spaces.starling(host, &["ps"]).status.success()
+        });
         spaces.ok(host, &["up"]);
         let back = Instant::now();
-        spaces.until("all had time to take it amiss", |spaces| {
-            let tasks = tasks(spaces);
-            assert_eq!(tasks.lines().count(), 4, "after a crash of {host}: {tasks}");
+        spaces.until_promptly("all had time to take it amiss", |spaces| {
+            let tasks = api::get(&spaces.data("open"), "tasks?all=true").expect("the tasks");
+            let count = tasks["items"].as_array().map(Vec::len);
+            assert_eq!(count, Some(3), "after a crash of {host}: {tasks}");
             back.elapsed() > MOVED_WITHIN
         });
         spaces.until("they are connected again", are_connected);
@@ -204,11 +207,11 @@ fn one_that_gets_another_address_is_found_there() {
     for address in ["10.85.0.7", "10.85.0.8"] {
         readdress(&pair, "h1", address);
         let moved = Instant::now();
-        pair.until("it is known there", |pair| {
+        pair.until_promptly("it is known there", |pair| {
             let told = pair.starling("h0", &["node", "inspect", "h1"]);
             String::from_utf8_lossy(&told.stdout).contains(address)
         });
-        pair.until("and connected", are_connected);
+        pair.until_promptly("and connected", are_connected);
         assert_eq!(pair.ok("h0", &["run", "--exec", "--", "echo", "here"]), "here\n");
         assert!(moved.elapsed() < NOTICED_WITHIN, "{:?}", moved.elapsed());
     }
@@ -228,7 +231,7 @@ fn members_that_all_get_other_addresses_while_they_are_off_find_each_other() {
         pair.ok(host, &["up"]);
     }
     let back = Instant::now();
-    pair.until("they are connected again", are_connected);
+    pair.until_promptly("they are connected again", are_connected);
     assert!(back.elapsed() < NOTICED_WITHIN, "{:?}", back.elapsed());
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Host, Told, cluster, until};
+use crate::support::{Host, Told, cluster, until, until_promptly};
 
 fn refused(told: &Told, code: i32, words: &[&str]) {
     assert_eq!(told.code, code, "{told:?}");
@@ -142,16 +142,18 @@ fn a_service_that_ends_at_once_is_told_of_with_the_reason() {
     let failing = ["run", "-d", "--name", "t", "--replicas", "1", "--exec", "--"];
     hosts[0].run(&[&failing[..], &["sh", "-c", "exit 3"]].concat()).ok();
     // Between two starts it is shown as running for a moment.
-    until("it is started again", || {
-        let listed = hosts[0].json(&["ps", "t"]);
+    until_promptly("it is started again", || {
+        let listed = hosts[0].read("tasks?job=t");
         let task = &listed["items"][0];
         task["restarts"].as_u64() > Some(1)
             && task["state"] == "restarting"
             && task["exit_code"] == 3
     });
-    until("people see it", || {
+    until_promptly("people see it", || {
         let told = hosts[0].run(&["ps", "t"]);
         told.err.contains("exited with 3") && told.out.contains("restarting")
     });
-    until("its job counts it", || hosts[0].run(&["jobs"]).ok().contains("0/1 (1 restarting)"));
+    until_promptly("its job counts it", || {
+        hosts[0].run(&["jobs"]).ok().contains("0/1 (1 restarting)")
+    });
 }

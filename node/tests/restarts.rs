@@ -5,7 +5,7 @@ use crate::support::{Host, cluster, until};
 
 /// What a batch's only task says of itself.
 fn task(host: &Host, job: &str) -> serde_json::Value {
-    host.json(&["ps", "-a", job])["items"][0].clone()
+    host.read(&format!("tasks?all=true&job={job}"))["items"][0].clone()
 }
 
 /// A script that counts its starts in a file of everybody's, and says which it is.

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::support::{Host, cluster, until};
+use crate::support::{Host, cluster, until, until_promptly};
 
 /// Names and states of all jobs whose names begin so.
 fn jobs(host: &Host, name: &str) -> Vec<(String, String)> {
-    let list = host.json(&["jobs", "-a"]);
+    let list = host.read("jobs?all=true");
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let all = list["items"].as_array().cloned().unwrap_or_default();
     let all = all.iter().map(|job| (text(&job["name"]), text(&job["state"])));
@@ -24,10 +24,10 @@ fn a_job_with_a_schedule_runs_until_it_is_stopped() {
     until("it ran twice", || hosts.iter().all(|host| ended(host) >= 2));
     let itself = jobs(&hosts[1], "tick").into_iter().find(|(name, _)| name == "tick");
     assert_eq!(itself.map(|(_, state)| state).as_deref(), Some("scheduled"));
-    until("its last run is read", || hosts[1].run(&["logs", "tick"]).out == "tock\n");
+    until_promptly("its last run is read", || hosts[1].run(&["logs", "tick"]).out == "tock\n");
     assert!(hosts[0].run(&["jobs"]).out.contains("scheduled, next in "));
     hosts[0].run(&["update", "tick", "--", "echo", "tuck"]).ok();
-    until("its next runs are changed", || hosts[1].run(&["logs", "tick"]).out == "tuck\n");
+    until_promptly("its next runs are changed", || hosts[1].run(&["logs", "tick"]).out == "tuck\n");
 
     hosts[1].run(&["stop", "tick"]).ok();
     let is_over = |host: &Host| {
@@ -36,13 +36,13 @@ fn a_job_with_a_schedule_runs_until_it_is_stopped() {
     };
     until("nothing of it runs", || hosts.iter().all(is_over));
     let all = jobs(&hosts[0], "tick");
-    until("a second went by", || hosts[0].json(&["jobs"])["as_of"].as_u64() > after(&hosts[0]));
+    until("a second went by", || hosts[0].read("jobs")["as_of"].as_u64() > after(&hosts[0]));
     assert_eq!(jobs(&hosts[0], "tick"), all, "no run came after it was stopped");
 }
 
 /// Two seconds after the last run was due.
 fn after(host: &Host) -> Option<u64> {
-    let list = host.json(&["jobs", "-a"]);
+    let list = host.read("jobs?all=true");
     let all = list["items"].as_array()?;
     all.iter().filter_map(|job| job["submitted"].as_u64()).max().map(|last| last + 2000)
 }

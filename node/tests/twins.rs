@@ -62,7 +62,7 @@ fn a_copied_host_is_kept_out_and_both_say_why_they_take_no_more_work() {
     for (host, what) in
         [("h1", "tasks keep running, and it accepts new ones"), ("h2", "accepts no new tasks")]
     {
-        spaces.until("it says that there is another", |spaces| {
+        spaces.until_promptly("it says that there is another", |spaces| {
             let said = spaces.starling(host, &["status"]);
             String::from_utf8_lossy(&said.stderr).contains(what)
         });

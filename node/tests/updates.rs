@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support;
-use crate::support::{Host, Told, cluster, send, until};
+use crate::support::{Host, Told, cluster, send, until, until_promptly};
 use crate::support::{image, layers};
 use rustix::process::Signal;
 
@@ -136,9 +136,9 @@ fn an_update_goes_on_without_the_agent_that_took_it() {
     copies.serve(&hosts[0], &["--exec", "--", "sleep", &one]);
     let fewest = copies.fewest_while(|| {
         hosts[1].run(&["update", "-d", "web", "--", "sleep", &two]).ok();
-        until("it began", || copies.count(&two) > 0);
+        until_promptly("it began", || copies.count(&two) > 0);
         hosts[1].crash_agent();
-        until("the others are done", || hosts[0].json(&["jobs"])["items"][0]["updating"].is_null());
+        until("the others are done", || hosts[0].read("jobs")["items"][0]["updating"].is_null());
         hosts[1].up();
         until("all is new", || (copies.count(&one), copies.count(&two)) == (0, 3));
     });
@@ -247,11 +247,11 @@ fn what_cannot_be_updated_is_said_and_what_is_not_named_stays() {
     let words = [&words[..], &["--update-monitor", "2s"]].concat();
     let mut command = host.command(&words);
     let update = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("starts");
-    until("it began", || host.json(&["jobs"]).to_string().contains("updating"));
+    until_promptly("it began", || host.read("jobs").to_string().contains("updating"));
     send(Signal::INT, &update);
     let told: Told = update.wait_with_output().expect("ends").into();
     assert!(told.code == 130 && told.err.contains("the update of web continues"), "{told:?}");
-    until("it is over", || !host.json(&["jobs"]).to_string().contains("updating"));
+    until("it is over", || !host.read("jobs").to_string().contains("updating"));
     for task in ["web.1", "web.2"] {
         let env = host.run(&["exec", task, "--", "sh", "-c", "echo $A-$B-$STARLING_GENERATION"]);
         assert_eq!(env.ok(), "3--2\n");

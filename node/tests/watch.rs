@@ -41,7 +41,7 @@ fn judged(host: &Host, node: &str, since: u64, opinion: &str) -> Option<Value> {
 }
 
 fn state(host: &Host, node: &str) -> String {
-    host.json(&["node", "inspect", node])["state"].as_str().expect("a state").to_owned()
+    host.read(&format!("nodes/{node}"))["state"].as_str().expect("a state").to_owned()
 }
 
 /// All watch whom they should: until then a death is only a silence.

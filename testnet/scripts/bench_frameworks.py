@@ -121,7 +121,7 @@ def cluster(binary: Path, scratch: Path) -> Iterator[list[Peer]]:
 def wait_until_idle(peers: list[Peer]) -> None:
     def idle() -> bool:
         for peer in peers:
-            nodes = peer.agent.json("node", "ls")["items"]
+            nodes = peer.agent.listed("nodes")
             free = [node["state"] == "ready" and node["free"] == node["capacity"] for node in nodes]
             expect(f"idle nodes seen by {peer.agent.name}", free, [True] * NODES)
         return True

@@ -98,8 +98,10 @@ def failover(cluster: Cluster, report: Report, _: Namespace) -> None:
         return replaced("db") and bool(sql(n2, "db", "insert into rows values (0)"))
 
     with ThreadPoolExecutor(2) as pool:
-        database = pool.submit(timed, lambda: wait_until("a commit", writable, 120))
-        baseline = pool.submit(timed, lambda: wait_until("a task", lambda: replaced("stateless")))
+        database = pool.submit(timed, lambda: wait_until("a commit", writable, 120, interval=0.2))
+        baseline = pool.submit(
+            timed, lambda: wait_until("a task", lambda: replaced("stateless"), interval=0.2)
+        )
         n1.power_off()
     seconds = database.result()
     expect("rows", sql(n2, "db", "select count(*) from rows where id > 0"), "100000")

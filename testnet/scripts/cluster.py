@@ -13,14 +13,13 @@ from .common.namespaces import private_namespaces
 from .common.venv import venv_python
 from .docker.client import Client, install_tools
 from .kubernetes.install import install_kubectl
-from .kubernetes.kubectl import IMAGE, LISTEN, Kubectl, write_kubeconfig
+from .kubernetes.kubectl import IMAGE, LISTEN, WORKLOADS, Kubectl, write_kubeconfig
 from .network.lab import own_resolv_conf
 
 TIMEOUT = 40
 # Each host has its own /run.
 DOCKER_SOCKET = Path("/run/engine.sock")
 DOCKER_LISTEN = f"--docker-socket={DOCKER_SOCKET}"
-KUBERNETES_WORKLOADS = "cronjobs,jobs,daemonsets,deployments,statefulsets,pods"
 LOG_CHARS = 1500
 
 
@@ -61,7 +60,7 @@ class Cluster:
 
     def volumes(self, host: Host | None = None) -> dict[str, dict[str, Any]]:
         """Return a host's list of volumes by the names that commands take."""
-        items = (host or self.powered[0]).items("volume", "ls")
+        items = (host or self.powered[0]).listed("volumes")
         return {
             f"{item['namespace']}/{item['name']}".removeprefix("default/"): item for item in items
         }
@@ -95,36 +94,38 @@ class Cluster:
         for host in self.hosts:
             if not host.powered:
                 host.boot()
-            elif host.cli("status", check=False).returncode != 0:
+            elif not host.is_up():
                 host.up()
             host.limit_download(None)
-            host.cli("node", "uncordon", host.name)
+            if host.read(f"nodes/{host.name}").get("declines"):
+                host.cli("node", "uncordon", host.name)
         wait_for_members(self.hosts)
 
     def reset(self) -> None:
         """Recover, and remove all workloads and volumes. Images, secrets and networks stay."""
         self.recover()
         if LISTEN in self.first.flags:
-            kinds = f"{KUBERNETES_WORKLOADS},persistentvolumeclaims"
             kubectl = replace(self.kubectl(), namespace="")
-            kubectl("delete", kinds, "--all", "--all-namespaces", "--wait=false")
+            if kinds := kubectl.kinds_in_use(*WORKLOADS, "persistentvolumeclaims"):
+                kubectl("delete", kinds, "--all", "--all-namespaces", "--wait=false")
 
         def empty() -> bool:
-            if jobs := [job["id"] for job in self.first.items("jobs", "-a")]:
+            if jobs := [job["id"] for job in self.first.listed("jobs", all="true")]:
                 self.first.cli("rm", *jobs)
             if DOCKER_LISTEN in self.first.flags:
                 self._remove_containers()
             self._remove_volumes()
             for host in self.hosts:
                 expect(f"volumes listed by {host.name}", list(self.volumes(host)), [])
-                expect(f"jobs listed by {host.name}", host.items("jobs", "-a"), [])
+                expect(f"jobs listed by {host.name}", host.listed("jobs", all="true"), [])
             return True
 
-        wait_until("all jobs and volumes to be removed", empty, TIMEOUT, interval=0.1)
+        wait_until("all jobs and volumes to be removed", empty, TIMEOUT)
 
     def _remove_containers(self) -> None:
-        if containers := self.docker().output("ps", "-aq").split():
-            self.docker().cli("rm", "-fv", *containers)
+        status, containers = self.docker().request("GET", "/containers/json?all=1")
+        if status == 200 and containers:
+            self.docker().cli("rm", "-fv", *(container["Id"] for container in containers))
         for host in self.hosts:
             listed = self.docker(host).request("GET", "/containers/json?all=1")
             expect(f"containers listed by {host.name}", listed, (200, []))

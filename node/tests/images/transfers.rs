@@ -129,9 +129,9 @@ fn how_far_an_image_is_can_be_seen_from_any_host() {
     let terminal = Terminal::of(&command, 24, 120);
     // From the host that fetches, and from the one that was not asked to.
     for host in [&other, &founder] {
-        until("the job has a task", || !host.tasks("web").is_empty());
-        until("it is seen how far it is", || {
-            let list = host.json(&["ps", "web"]);
+        until_promptly("the job has a task", || !host.tasks("web").is_empty());
+        until_promptly("it is seen how far it is", || {
+            let list = host.read("tasks?job=web");
             let fetching = &list["items"][0]["fetching"];
             let bytes = fetching["bytes"].as_u64().unwrap_or(0);
             let of = fetching["of"].as_u64().unwrap_or(0);
@@ -181,7 +181,7 @@ fn what_is_fetched_for_a_tag_a_save_or_a_bundle_is_seen_and_ends_with_who_waits(
         terminal.shows(&format!("h2: fetching {name}, "));
         terminal.shows(" % of ");
         terminal.shows("from h1");
-        until("its layer comes", || is_staging(&other));
+        until_promptly("its layer comes", || is_staging(&other));
         terminal.types(b"\x03");
         terminal.ends();
         until("nobody waits", || !is_staging(&other));
@@ -270,10 +270,10 @@ fn a_holder_that_is_gone_for_good_is_not_waited_for() {
     }
     let (founder, other) = full_and_lacking();
     run(&other, &["-d", "--name", "web", "big:1", "sleep", "9999"]).ok();
-    until("the other one fetches", || is_staging(&other));
+    until_promptly("the other one fetches", || is_staging(&other));
     founder.kill_all();
     // The start ends with the reason, and is tried again for as long as somebody wants it.
-    until("it is told that nobody has it", || {
+    until_promptly("it is told that nobody has it", || {
         let told = other.run(&["--json", "ps", "-a", "web"]);
         told.out.contains("cannot fetch big:1") && told.out.contains("h1 is unreachable")
     });

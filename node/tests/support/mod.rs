@@ -4,6 +4,7 @@
 //! dropped everything of it is killed and its directory removed, whatever
 //! state the test left it in.
 
+pub(crate) mod api;
 pub(crate) mod archive;
 pub(crate) mod busybox;
 pub(crate) mod disk;
@@ -16,7 +17,6 @@ pub(crate) mod vitals;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -25,8 +25,17 @@ use std::time::{Duration, Instant};
 /// Long enough for a busy machine; nothing waits this long unless it is broken.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often a condition is looked at.
+/// The shortest pause between two checks of a condition.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// The longest pause between them.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The binary, for one start. CI counts these lines in the tests' output.
+pub(crate) fn client() -> &'static str {
+    println!("CLIENT START");
+    env!("CARGO_BIN_EXE_starling")
+}
 
 /// One host.
 pub(crate) struct Host {
@@ -80,7 +89,7 @@ impl Host {
 
     /// `starling WORDS…` for this host.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
+        let mut command = Command::new(client());
         command
             .args(words)
             .env("STARLING_DATA", self.data())
@@ -105,7 +114,7 @@ impl Host {
         }
         let mut command = Command::new("unshare");
         command
-            .args(["--pid", "--fork", env!("CARGO_BIN_EXE_starling")])
+            .args(["--pid", "--fork", client()])
             .args(words)
             .env("STARLING_DATA", self.data())
             .env_remove("STARLING_SOCKET");
@@ -145,9 +154,14 @@ impl Host {
         serde_json::from_str(&self.run(&all).ok()).expect("JSON")
     }
 
+    /// The reply to `GET /v1/ROUTE`. Waits use this, because starting a client costs far more.
+    pub(crate) fn read(&self, route: &str) -> serde_json::Value {
+        api::get(&self.data(), route).unwrap_or_else(|error| panic!("GET {route}: {error}"))
+    }
+
     /// The agent's process.
     pub(crate) fn agent(&self) -> i32 {
-        let pid = self.json(&["status"])["pid"].as_i64().expect("a process id");
+        let pid = self.read("status")["pid"].as_i64().expect("a process id");
         i32::try_from(pid).expect("a process id")
     }
 
@@ -157,7 +171,7 @@ impl Host {
         kill(pid, "KILL");
         // Its first thread can be a zombie while another still holds its socket open.
         let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-        until("the agent is gone", || !is_alive(pid) && threads() <= 1);
+        until_promptly("the agent is gone", || !is_alive(pid) && threads() <= 1);
     }
 
     /// Kills everything of this host, as a power cut would.
@@ -177,8 +191,8 @@ impl Host {
 
     /// `(task, node, state)` of every listed task of a job.
     pub(crate) fn tasks(&self, job: &str) -> Vec<(String, String, String)> {
-        let told = self.run(&["--json", "ps", job]);
-        let Ok(listing) = serde_json::from_str::<serde_json::Value>(&told.out) else {
+        let route = format!("tasks?job={}", starling_api::text::segment(job));
+        let Ok(listing) = api::get(&self.data(), &route) else {
             return Vec::new();
         };
         let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
@@ -222,7 +236,7 @@ pub(crate) fn cluster(count: usize) -> Vec<Host> {
     }
     until("all hosts know each other", || {
         hosts.iter().all(|host| {
-            let nodes = host.json(&["node", "ls"]);
+            let nodes = host.read("nodes");
             let items = nodes["items"].as_array().cloned().unwrap_or_default();
             items.len() == count && items.iter().all(|node| node["free"].is_object())
         })
@@ -232,8 +246,8 @@ pub(crate) fn cluster(count: usize) -> Vec<Host> {
 
 /// Whether a host has a connection to another, and knows where that listens now.
 pub(crate) fn reaches(host: &Host, other: &Host) -> bool {
-    let there = other.json(&["status"]);
-    let seen = host.json(&["node", "inspect", there["node"].as_str().expect("a key")]);
+    let there = other.read("status");
+    let seen = host.read(&format!("nodes/{}", there["node"].as_str().expect("a key")));
     seen["connected_at"].is_string() && seen["addresses"] == there["addresses"]
 }
 
@@ -249,12 +263,28 @@ pub(crate) fn crash_each_agent(hosts: &[Host]) {
     }
 }
 
-/// Looks until something holds.
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < end, "never: {what}");
-        std::thread::sleep(LOOK_EVERY);
+/// Waits until something holds. The pauses grow with the wait and with the cost of the check.
+pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(poll(PAUSE_MAX, holds), "never: {what}");
+}
+
+/// The same with the shortest pauses, to measure a time or to see a brief state.
+pub(crate) fn until_promptly(what: &str, holds: impl FnMut() -> bool) {
+    assert!(poll(LOOK_EVERY, holds), "never: {what}");
+}
+
+fn poll(pause_max: Duration, mut holds: impl FnMut() -> bool) -> bool {
+    let began = Instant::now();
+    loop {
+        let tried = Instant::now();
+        if holds() {
+            return true;
+        }
+        if began.elapsed() >= PATIENCE {
+            return false;
+        }
+        let backoff = (began.elapsed() / 5).max(2 * tried.elapsed());
+        std::thread::sleep(backoff.clamp(LOOK_EVERY, pause_max));
     }
 }
 
@@ -313,16 +343,7 @@ pub(crate) fn processes_of(home: &Path) -> BTreeSet<i32> {
 /// Posts a job; the status and the answer.
 pub(crate) fn post(host: &Host, spec: &serde_json::Value, key: &str) -> (u16, serde_json::Value) {
     let body = serde_json::json!({"spec": spec, "key": key}).to_string();
-    let mut stream =
-        std::os::unix::net::UnixStream::connect(host.data().join("api.sock")).expect("the door");
-    let head = "POST /v1/jobs HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
-                content-type: application/json\r\n";
-    write!(stream, "{head}content-length: {}\r\n\r\n{body}", body.len()).expect("asked");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("an answer");
-    let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-    (status, serde_json::from_str(body).expect("JSON"))
+    api::request(&host.data(), "POST /v1/jobs", &body).expect("an answer")
 }
 
 /// Signals a program of a test, which must run still.

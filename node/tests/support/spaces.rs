@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::move_into_link_name_space;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// How much of its log is shown when something never happened.
 const LAST_LINES: usize = 200;
 
@@ -116,7 +114,7 @@ impl Spaces {
     }
 
     pub(crate) fn starling(&self, name: &str, words: &[&str]) -> Output {
-        let mut command = self.inside(name, env!("CARGO_BIN_EXE_starling"));
+        let mut command = self.inside(name, super::client());
         command.args(words).env("STARLING_DATA", self.data(name));
         command.env("STARLING_NAME", name).env_remove("STARLING_SOCKET");
         command.output().expect("`ip` runs")
@@ -134,12 +132,17 @@ impl Spaces {
         self.ok(host, &["join", printed.split_whitespace().last().expect("a token")]);
     }
 
-    pub(crate) fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
+    pub(crate) fn until(&self, what: &str, holds: impl FnMut(&Self) -> bool) {
+        self.wait(what, super::PAUSE_MAX, holds);
+    }
+
+    pub(crate) fn until_promptly(&self, what: &str, holds: impl FnMut(&Self) -> bool) {
+        self.wait(what, super::LOOK_EVERY, holds);
+    }
+
+    fn wait(&self, what: &str, pause_max: Duration, mut holds: impl FnMut(&Self) -> bool) {
         let began = Instant::now();
-        while !holds(self) {
-            assert!(began.elapsed() < PATIENCE, "never: {what}{}", self.last_words());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        assert!(super::poll(pause_max, || holds(self)), "never: {what}{}", self.last_words());
         println!("{what}: after {:?}", began.elapsed());
     }
 }

@@ -57,7 +57,7 @@ class Lab(Mesos):
         self.cluster = cluster
         self.first, self.second = nodes
         for node in nodes:
-            node.id = node.json("status")["node"]
+            node.id = node.read("status")["node"]
         self.team = self.deployer("team")
         self.host_directory = cluster.write("host", {"file": ""})
         # This flag makes a job admin-only.
@@ -99,7 +99,7 @@ class Lab(Mesos):
         self.wait_until_running(job)
 
     def wait_until_running(self, job: str) -> None:
-        wait_until(f"{job} to run", lambda: self.first.running_on(job), TIMEOUT, interval=0.05)
+        wait_until(f"{job} to run", lambda: self.first.running_on(job), TIMEOUT)
 
     def docker_socket(self, namespace: str, role: str) -> Path:
         """Start a container that mounts the Docker socket, and return the path of that mount."""

@@ -104,7 +104,7 @@ class Client:
 
     def post_concurrently(self, data: bytes, framing: dict[str, str] | None = None) -> set[int]:
         """Check the agent's memory and that it keeps serving. Return the statuses except 503."""
-        pid = self.node.json("status")["pid"]
+        pid = self.node.read("status")["pid"]
         process = self.node.path(Path(f"/proc/{pid}"))
         # Resets the peak.
         (process / "clear_refs").write_text("5")
@@ -124,7 +124,7 @@ class Client:
             code = {413: "too_large", 503: "busy"}.get(reply.status)
             if code and self.endpoint.path.startswith("/v1/"):
                 expect_error("a refusal", reply, reply.status, code)
-        expect("the agent's pid", self.node.json("status")["pid"], pid)
+        expect("the agent's pid", self.node.read("status")["pid"], pid)
         self.normal_status()
         return {reply.status for reply in replies} - {503}
 
@@ -160,7 +160,9 @@ def test_concurrent_bodies(lab: Lab, name: str, shape: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "size", [APPLY.size, pytest.param(256 << 10, marks=pytest.mark.slow)], ids=["largest", "small"]
+    "size",
+    [APPLY.size, pytest.param(256 << 10, marks=pytest.mark.slow)],
+    ids=["largest", "small"],
 )
 @pytest.mark.parametrize(
     "syntax", ["toml", "json", "yaml-flow", pytest.param("yaml-block", marks=pytest.mark.slow)]

@@ -97,7 +97,7 @@ class Submitter:
         return Kubectl(self.kubectl_binary, config, namespace)
 
     def tasks(self, namespace: str) -> list[Json]:
-        tasks = self.hosts[0].items("ps", "-a")
+        tasks = self.hosts[0].listed("tasks", all="true")
         return [it for it in tasks if it["task"].startswith(f"{namespace}/")]
 
     def nodes(self, namespace: str) -> list[str]:

@@ -142,7 +142,7 @@ def test_three_frameworks(submitter: Submitter) -> None:
     samples: list[dict[str, int]] = []
 
     def sample() -> dict[str, int]:
-        running = [it["task"] for it in host.items("ps") if it["state"] == "running"]
+        running = [it["task"] for it in host.listed("tasks") if it["state"] == "running"]
         samples.append({name: sum(it.startswith(f"{name}/") for it in running) for name in limits})
         return samples[-1]
 

@@ -1,7 +1,7 @@
 import pytest
 
 from ..cluster import Cluster, Setup
-from .repositories import Repository, path_repository
+from .repositories import Repository, quick_repository
 from .steps import SETUP, configure
 
 
@@ -13,6 +13,6 @@ def cluster_setup() -> Setup:
 @pytest.fixture
 def repository(cluster: Cluster) -> Repository:
     """A new repository on the first host's disk, configured without a schedule."""
-    repository = path_repository(cluster.first)
+    repository = quick_repository(cluster.first)
     configure(cluster.first, repository)
     return repository

@@ -14,6 +14,7 @@ from ..common import Arg, Failure, apt_install, run, wait_until
 from ..common.conda import conda_program
 from ..common.debian import unpacked
 from ..common.hosts import GATEWAY, Host
+from .cheap_key import create_repository
 
 S3_PORT = 9000
 S3_KEY_ID = "testnet"
@@ -71,6 +72,13 @@ def path_repository(host: Host) -> Repository:
     directory = _directory_with_password(host.directory)
     path = host.disk / directory.name
     return Repository(str(path), directory / "password", host.path(path))
+
+
+def quick_repository(host: Host) -> Repository:
+    """Return one that is already initialized, and costs restic less CPU time."""
+    repository = path_repository(host)
+    create_repository(repository.files, repository.password_file.read_text().strip())
+    return repository
 
 
 @contextmanager

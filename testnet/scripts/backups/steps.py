@@ -4,6 +4,7 @@ import json
 import uuid
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from ..cluster import Cluster, Setup, load_busybox
 from ..common import Arg, Failure, apt_install, expect, run, wait_until
@@ -80,7 +81,7 @@ def start_db(cluster: Cluster, host: Host, *flags: Arg, on_start: str = ":") -> 
 
 
 def warns(host: Host) -> bool:
-    return any("backup" in warning for warning in host.json("status").get("warnings", []))
+    return any("backup" in warning for warning in host.read("status").get("warnings", []))
 
 
 def expect_warning(cluster: Cluster, *, shown: bool) -> None:
@@ -91,7 +92,7 @@ def wait_for_copies(cluster: Cluster, volume: str) -> None:
     """Wait until a replicated volume is in sync and, with three hosts, would fail over."""
 
     def ready() -> bool:
-        replication = cluster.powered[0].json("volume", "inspect", volume)["replication"]
+        replication = cluster.powered[0].read(f"volumes/{quote(volume, safe='')}")["replication"]
         expect(f"health in {replication}", replication["healthy"], True)
         return len(cluster.powered) < 3 or bool(replication["automatic_failover"])
 
@@ -99,7 +100,7 @@ def wait_for_copies(cluster: Cluster, volume: str) -> None:
 
 
 def install() -> None:
-    apt_install("restic")
+    apt_install("openssl", "restic")
     install_rclone()
     install_recent_restic()
     install_sshd()

@@ -13,7 +13,7 @@ from ..compose.steps import new_project, service
 from ..data.steps import expect_rows
 from ..volumes.steps import BUSYBOX, create_volume, daemon, expect_running
 from ..volumes.tree import MIB
-from .repositories import path_repository
+from .repositories import quick_repository
 from .steps import (
     back_up,
     configure,
@@ -54,9 +54,7 @@ def is_frozen(host, pid):
     return "FROZEN" in states or "frozen 1" in states
 
 
-@pytest.mark.parametrize(
-    "flags", [[], pytest.param(REPLICATED, marks=pytest.mark.slow)], ids=["plain", "replicated"]
-)
+@pytest.mark.parametrize("flags", [[], REPLICATED], ids=["plain", "replicated"])
 def test_volumes_of_a_task_are_captured_at_one_instant(cluster, repository, flags):
     n1, n2 = cluster.hosts
     n1.cli("volume", "create", "ledger", "--node", n2.name, *flags)
@@ -78,7 +76,7 @@ def test_volumes_of_a_task_are_captured_at_one_instant(cluster, repository, flag
 
 def test_pause_that_reaches_its_limit_fails_the_volume(cluster):
     n1, n2 = cluster.hosts
-    configure(n1, path_repository(n1), "--max-pause=10ms")
+    configure(n1, quick_repository(n1), "--max-pause=10ms")
     large = start_busy_task(cluster, n2)
     new_volume(cluster, n2, "idle")
     report = back_up(n1, "partial")
@@ -87,12 +85,10 @@ def test_pause_that_reaches_its_limit_fails_the_volume(cluster):
     expect_growth(large)
 
 
-@pytest.mark.parametrize(
-    "client", [0, pytest.param(1, marks=pytest.mark.slow)], ids=["other_node", "same_node"]
-)
+@pytest.mark.parametrize("client", [0, 1], ids=["other_node", "same_node"])
 def test_pause_ends_although_the_agent_is_killed(cluster, client):
     n2, client = cluster.hosts[1], cluster.hosts[client]
-    configure(client, path_repository(client), "--max-pause=3s")
+    configure(client, quick_repository(client), "--max-pause=3s")
     check = ["--health-cmd=true", "--health-interval=200ms", "--health-timeout=2s"]
     large = start_busy_task(cluster, n2, *check, "--health-retries=1")
     [task] = n2.processes("sleep", "2d")
@@ -113,7 +109,6 @@ def test_pause_ends_although_the_agent_is_killed(cluster, client):
     assert n2.processes("sleep", "2d") == [task]
 
 
-@pytest.mark.slow
 def test_paused_task_stays_paused(cluster, repository):
     n1 = cluster.first
     new_volume(cluster, n1)
@@ -150,7 +145,6 @@ def test_commands_run_once_in_their_tasks_before_the_capture(cluster, repository
     assert sorted(dump.read_text().split()) == ["compose", "file", "flag"]
 
 
-@pytest.mark.slow
 def test_long_backup_shows_progress(cluster, repository):
     n1, n2 = cluster.hosts
     (new_volume(cluster, n2) / "large").write_bytes(os.urandom(24 * MIB))

@@ -302,7 +302,6 @@ def test_second_restore_is_refused(restored):
     expect_error(restored.host, "not_empty", "backup", "restore", *restored.repository.flags)
 
 
-@pytest.mark.slow
 def test_new_cluster_leaves_the_old_backups(restored):
     configure(restored.host, restored.repository, "--keep-last=1")
     newest = back_up(restored.host)["id"]

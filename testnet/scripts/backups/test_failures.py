@@ -2,8 +2,6 @@
 
 import os
 
-import pytest
-
 from ..common import run
 from ..compose.steps import cut_power, error_of
 from ..volumes.steps import expect_error
@@ -45,7 +43,6 @@ def test_failure_warns_until_a_backup_succeeds(cluster, repository):
     expect_warning(cluster, shown=False)
 
 
-@pytest.mark.slow
 def test_unreachable_node_makes_it_partial(cluster, repository):
     n1, n2 = cluster.hosts
     new_volume(cluster, n1, "near")
@@ -58,7 +55,6 @@ def test_unreachable_node_makes_it_partial(cluster, repository):
     assert (restore_copy(cluster, "near", report["id"]) / "rows").read_text() == "old"
 
 
-@pytest.mark.slow
 def test_full_repository_keeps_the_last_backup(cluster):
     n1 = cluster.first
     repository = path_repository(n1)

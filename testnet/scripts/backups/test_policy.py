@@ -10,7 +10,7 @@ from ..common import wait_until
 from ..common.hosts import power_off_together
 from ..compose.steps import cut_power
 from ..volumes.tree import MIB
-from .repositories import path_repository, s3_repository
+from .repositories import quick_repository, s3_repository
 from .steps import (
     TIMEOUT,
     back_up,
@@ -29,7 +29,7 @@ OVERDUE_AFTER = timedelta(minutes=2)
 
 def test_retention_frees_space_and_kept_backups_restore(cluster):
     n1 = cluster.first
-    repository = path_repository(n1)
+    repository = quick_repository(n1)
     configure(n1, repository, "--keep-last=2")
     files = new_volume(cluster, n1)
     (files / "large").write_bytes(os.urandom(16 * MIB))
@@ -48,12 +48,10 @@ def test_retention_frees_space_and_kept_backups_restore(cluster):
     assert repository.stored_bytes() < 16 * MIB
 
 
-@pytest.mark.parametrize(
-    "rule", ["--keep-last=1", pytest.param("--keep-daily=1", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("rule", ["--keep-last=1", "--keep-daily=1"])
 def test_partial_backups_do_not_displace_a_complete_one(cluster, rule):
     n1 = cluster.first
-    configure(n1, path_repository(n1), rule)
+    configure(n1, quick_repository(n1), rule)
     files = new_volume(cluster, n1)
     start_db(cluster, n1, "--backup-command", "grep -q old /data/rows")
     good = back_up(n1)["id"]
@@ -73,7 +71,6 @@ def wait_for_backups(host, count):
     wait_until(f"{count} backups", lambda: len(backup_ids(host)) >= count, TIMEOUT, interval=5)
 
 
-@pytest.mark.slow
 def test_schedule_runs_once_and_without_any_one_node(cluster):
     n1, n2 = cluster.hosts
     with s3_repository(cluster.scratch) as repository:
@@ -90,10 +87,9 @@ def test_schedule_runs_once_and_without_any_one_node(cluster):
     assert minutes == sorted(set(minutes))
 
 
-@pytest.mark.slow
 def test_overdue_backup_warns_and_is_made_up(cluster):
     n1 = cluster.first
-    repository = path_repository(n1)
+    repository = quick_repository(n1)
     configure(n1, repository)
     due = (datetime.now(UTC) + timedelta(seconds=75)).replace(second=0)
     configure(n1, repository, schedule=f"{due.minute} {due.hour} * * *")
@@ -107,10 +103,9 @@ def test_overdue_backup_warns_and_is_made_up(cluster):
     expect_warning(cluster, shown=False)
 
 
-@pytest.mark.slow
 def test_schedule_warns_while_the_repositorys_node_is_down(cluster):
     n1, n2 = cluster.hosts
-    configure(n1, path_repository(n1), schedule=EVERY_MINUTE)
+    configure(n1, quick_repository(n1), schedule=EVERY_MINUTE)
     cut_power(n1)
     wait_until("a warning", lambda: warns(n2), TIMEOUT, interval=2)
     cluster.recover()

@@ -15,7 +15,7 @@ from .machines import destroy, replace_hosts
 from .repositories import path_repository, s3_repository, sftp_repository
 from .steps import back_up, configure, new_volume, restore_cluster, start_db
 
-pytestmark = [pytest.mark.slow, pytest.mark.destroys_cluster]
+pytestmark = pytest.mark.destroys_cluster
 
 
 def test_partial_backup_starts_no_job_without_its_data(cluster):
@@ -44,7 +44,7 @@ def test_stuck_update_returns_as_the_version_that_served(cluster, repository):
     start_service(cluster, "web", *flags, "--health-retries=1", replicas=2)
     eventually("two replicas", lambda: len(cluster.first.running_on("web")), 2)
     cluster.first.cli("update", "-d", "web", "-e", "VERSION=broken")
-    wait_until("a stuck update", lambda: cluster.first.items("jobs")[0]["updating"].get("stuck"))
+    wait_until("a stuck update", lambda: cluster.first.listed("jobs")[0]["updating"].get("stuck"))
     assert "web" in str(back_up(cluster.first)["omitted"])
     disk = shutil.copytree(repository.files, cluster.scratch / "external-disk")
     replace_hosts(cluster, 1)
@@ -81,7 +81,7 @@ def test_restore_can_be_repeated_after_a_wrong_password_and_a_power_cut(cluster)
     host.limit_download("32mbit")
     with ThreadPoolExecutor(1) as pool:
         pool.submit(restore_cluster, host, repository)
-        wait_until("the second volume", lambda: host.received_bytes() > 24 * MIB)
+        wait_until("the second volume", lambda: host.received_bytes() > 24 * MIB, interval=0.2)
         host.power_off()
     host.boot()
     assert host.items("ps", "-a") == []

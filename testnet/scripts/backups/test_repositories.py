@@ -86,7 +86,6 @@ def test_s3_with_credentials_from_the_environment(cluster):
         assert run(*grep, check=False).stdout == ""
 
 
-@pytest.mark.slow
 def test_recent_restic(cluster):
     n1, n2 = cluster.hosts
     with restic_replaced(n1, install_recent_restic()), restic_replaced(n2, install_recent_restic()):
@@ -94,7 +93,6 @@ def test_recent_restic(cluster):
         round_trip(cluster)
 
 
-@pytest.mark.slow
 def test_bad_settings_leave_the_old_ones(cluster, repository):
     n1 = cluster.first
     other = path_repository(n1)
@@ -112,7 +110,7 @@ def flip_a_byte(pack):
     pack.write_bytes(content)
 
 
-@pytest.mark.parametrize("damage", [flip_a_byte, pytest.param(os.unlink, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("damage", [flip_a_byte, os.unlink])
 def test_damage_is_found_and_not_restored(cluster, repository, damage):
     n1 = cluster.first
     files = new_volume(cluster, n1)

@@ -65,7 +65,6 @@ def test_later_writes_do_not_reach_the_backup(cluster, repository):
     assert (restore_copy(cluster, "ledger") / "table").read_bytes() == old
 
 
-@pytest.mark.slow
 def test_snapshot_without_space_fails_the_backup_and_no_write(cluster, repository):
     n2 = cluster.hosts[1]
     table, _ = start_with_table(cluster, n2)
@@ -78,7 +77,6 @@ def test_snapshot_without_space_fails_the_backup_and_no_write(cluster, repositor
     cluster.first.cli("volume", "verify", "ledger")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["mirror", "agent"])
 def test_interrupted_backup_leaves_no_snapshot(cluster, repository, victim):
     n2 = cluster.hosts[1]
@@ -87,7 +85,7 @@ def test_interrupted_backup_leaves_no_snapshot(cluster, repository, victim):
         if victim == "mirror":
             signal_mirror(n2, "KILL")
         else:
-            run(*n2.prefix, "kill", "-s", "KILL", str(n2.json("status")["pid"]))
+            run(*n2.prefix, "kill", "-s", "KILL", str(n2.read("status")["pid"]))
     cluster.recover()
     assert backup.result().returncode != 0
     eventually("the snapshot to be discarded", lambda: snapshot_mounts(n2), [])

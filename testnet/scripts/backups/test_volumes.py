@@ -18,7 +18,7 @@ from ..volumes.steps import (
 )
 from ..volumes.tree import expect_same, populate, snapshot, without_holes
 from .machines import restic_delayed, restic_replaced
-from .repositories import install_recent_restic, path_repository
+from .repositories import install_recent_restic, quick_repository
 from .steps import back_up, configure, new_volume, restore_copy, start_db, wait_for_copies
 
 RESTORE = ["backup", "restore", "--volume=ledger"]
@@ -48,7 +48,7 @@ def test_removed_volume_returns_with_its_metadata(cluster, repository):
 
 @pytest.mark.parametrize(
     "flags",
-    [[], pytest.param(["--copies=2", "--size=128M"], marks=pytest.mark.slow)],
+    [[], ["--copies=2", "--size=128M"]],
     ids=["plain", "replicated"],
 )
 def test_replacing_needs_the_flag_and_stopped_tasks(cluster, repository, flags):
@@ -79,9 +79,7 @@ def test_replacing_needs_the_flag_and_stopped_tasks(cluster, repository, flags):
         n1.cli("volume", "verify", "ledger")
 
 
-@pytest.mark.parametrize(
-    "client", [0, pytest.param(1, marks=pytest.mark.slow)], ids=["other_node", "same_node"]
-)
+@pytest.mark.parametrize("client", [0, 1], ids=["other_node", "same_node"])
 def test_interrupted_replacement_keeps_the_data(cluster, repository, client):
     n2, client = cluster.hosts[1], cluster.hosts[client]
     rows = new_volume(cluster, n2) / "rows"
@@ -102,10 +100,9 @@ def test_interrupted_replacement_keeps_the_data(cluster, repository, client):
     expect_file(cluster, "rows", {n2.name: "old"})
 
 
-@pytest.mark.slow
 def test_excluded_volume_is_named_and_not_stored(cluster):
     n1, n2 = cluster.hosts
-    configure(n1, path_repository(n1), "--exclude=ledger")
+    configure(n1, quick_repository(n1), "--exclude=ledger")
     new_volume(cluster, n2)
     new_volume(cluster, n2, "other")
     report = back_up(n1)
@@ -114,7 +111,6 @@ def test_excluded_volume_is_named_and_not_stored(cluster):
     assert n1.cli(*RESTORE, "--as=copy", check=False).returncode != 0
 
 
-@pytest.mark.slow
 def test_each_replicas_copy_is_kept(cluster, repository):
     flags = ["-v", "ledger:/data", "--replicas-max-per-node=1"]
     start_service(cluster, "db", *flags, replicas=2, on_start=record("rows"))

@@ -5,9 +5,12 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlencode
 
+from .checks import Failure
 from .command import Arg, Result, run
 from .images import image_archive, image_name
+from .unix_http import unix_connection
 
 
 class Agent:
@@ -72,9 +75,30 @@ class Agent:
         """Return the items of a listing command."""
         return list(self.json(*args)["items"])
 
+    def read(self, route: str, **query: str) -> Any:
+        """GET `/v1/ROUTE`. Waits and cleanup use this, because starting a client costs far more."""
+        path = f"/v1/{route}?{urlencode(query)}".removesuffix("?")
+        with unix_connection(self.socket, f"GET {path} on {self.name}") as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            if response.status != 200:
+                raise Failure(f"GET {path} on {self.name}: {response.status} {response.read()!r}")
+            return json.load(response)
+
+    def listed(self, route: str, **query: str) -> list[dict[str, Any]]:
+        """Return the items of a route."""
+        return list(self.read(route, **query)["items"])
+
+    def is_up(self) -> bool:
+        try:
+            return bool(self.read("status"))
+        except Failure:
+            return False
+
     def running_on(self, job: str) -> list[str]:
         """Return the node of each running task of the job, as this host reports it."""
-        return [task["node_name"] for task in self.items("ps", job) if task["state"] == "running"]
+        tasks = self.listed("tasks", job=job)
+        return [task["node_name"] for task in tasks if task["state"] == "running"]
 
     def load(self, application: str) -> str:
         """Load an application's image and return the image name."""

@@ -12,6 +12,8 @@ from typing import NoReturn, TypeVar
 
 T = TypeVar("T")
 
+PAUSE_MIN, PAUSE_MAX = 0.05, 1.0
+
 
 class Failure(Exception):
     """A check or a setup step failed."""
@@ -23,20 +25,26 @@ def expect(what: str, actual: object, expected: object) -> None:
 
 
 def wait_until(
-    what: str, condition: Callable[[], T | None], timeout: float = 60, interval: float = 0.2
+    what: str, condition: Callable[[], T | None], timeout: float = 60, interval: float | None = None
 ) -> T:
-    """Return the first truthy result of `condition`. A `Failure` from it means "not yet"."""
-    deadline = time.monotonic() + timeout
+    """Return the first truthy result of `condition`. A `Failure` from it means "not yet".
+
+    The pauses grow with the wait and with the cost of `condition`. To measure a time or to see a
+    brief state, set a fixed `interval`.
+    """
+    started = time.monotonic()
+    deadline = started + timeout
     while True:
-        cause = ""
+        cause, tried = "", time.monotonic()
         try:
             if value := condition():
                 return value
         except Failure as failure:
             cause = f": {failure}"
-        if time.monotonic() >= deadline:
+        if (now := time.monotonic()) >= deadline:
             raise Failure(f"timed out after {timeout:g} s waiting for {what}{cause}")
-        time.sleep(interval)
+        backoff = min(max(PAUSE_MIN, (now - started) / 5, 2 * (now - tried)), PAUSE_MAX)
+        time.sleep(min(backoff if interval is None else interval, deadline - now))
 
 
 class Report:

@@ -7,7 +7,6 @@ system on a loop device. The calling process is on the same bridge and acts as t
 import fcntl
 import json
 import os
-import shutil
 import struct
 import subprocess
 import threading
@@ -186,7 +185,9 @@ def host_cluster(
     `flags` go to `starling up` and `starling join` on every host. `kinds` has each host's kind.
     """
     # Tasks run the binary as other users, who may be unable to reach the original.
-    installed = Path(shutil.copy(binary, scratch / "starling"))
+    installed = scratch / "starling"
+    installed.touch()
+    run("mount", "--bind", "--read-only", binary, installed)
     run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
     numbered = zip(range(1, size + 1), kinds or [Host] * size, strict=True)
@@ -229,7 +230,7 @@ def wait_for_members(hosts: Sequence[Host]) -> None:
 
     def connected() -> bool:
         for host in hosts:
-            states = {node["name"]: node["state"] for node in host.items("node", "ls")}
+            states = {node["name"]: node["state"] for node in host.listed("nodes")}
             for peer in hosts:
                 expect(f"{peer.name} as seen by {host.name}", states.get(peer.name), "ready")
         return True

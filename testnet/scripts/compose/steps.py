@@ -48,7 +48,7 @@ def eventually(what: str, actual: Callable[[], object], expected: object) -> Non
         expect("last value", actual(), expected)
         return True
 
-    wait_until(what, matches, TIMEOUT, interval=0.1)
+    wait_until(what, matches, TIMEOUT)
 
 
 def json_lines(result: Result) -> list[Json]:
@@ -222,7 +222,7 @@ def names_of(cluster: Cluster, kind: str) -> list[str]:
 
 
 def job_names(cluster: Cluster) -> list[str]:
-    return sorted(job["name"] for job in cluster.hosts[0].items("jobs", "-a"))
+    return sorted(job["name"] for job in cluster.hosts[0].listed("jobs", all="true"))
 
 
 def _operator(cluster: Cluster) -> Agent:

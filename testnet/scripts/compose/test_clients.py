@@ -248,7 +248,7 @@ def test_simultaneous_up_on_two_nodes(cluster: Cluster) -> None:
         project.define({"db": db}, volumes={"data": {}})
     projects[0].up()
     projects[0].compose("down")
-    eventually("no jobs", lambda: cluster.hosts[1].items("jobs"), [])
+    eventually("no jobs", lambda: cluster.hosts[1].listed("jobs"), [])
 
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda own: own.compose("up", "-d", check=False), projects))
@@ -256,7 +256,7 @@ def test_simultaneous_up_on_two_nodes(cluster: Cluster) -> None:
 
     def live_jobs() -> list[str]:
         """If both nodes have stored a job, the older one stays listed as stopped."""
-        return [job["state"] for job in cluster.first.items("jobs") if job["state"] != "stopped"]
+        return [job["state"] for job in cluster.first.listed("jobs") if job["state"] != "stopped"]
 
     eventually("one job", live_jobs, ["running"])
     writers = wait_until("the log", lambda: projects[0].sh("db", "uniq /data/log").split())
@@ -302,7 +302,7 @@ def test_absolute_path_inside_another_checkout_stays(cluster: Cluster, client: s
     home.up()
     home.sh("db", "echo kept >/data/rows")
     home.compose("down")
-    eventually("no jobs", lambda: other.client.items("jobs"), [])
+    eventually("no jobs", lambda: other.client.listed("jobs"), [])
     other.through(client, "up", "-d")
     eventually("the rows", lambda: home.sh("db", "cat /data/rows"), "kept")
 

@@ -31,7 +31,7 @@ def test_home_outlives_down(cluster: Cluster, client: str) -> None:
     copies = cluster.volumes(n2)[f"{project.name}_db"]["copies"]
     expect("nodes of the volume", [copy["node"] for copy in copies], ["n2"])
     project.through(client, "down")
-    eventually("tasks seen by n3", lambda: n3.items("ps"), [])
+    eventually("tasks seen by n3", lambda: n3.listed("tasks"), [])
 
     project.write({"data/file": "home"})
     other.write({"data/file": "other"})

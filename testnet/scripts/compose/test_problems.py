@@ -5,7 +5,7 @@ from .steps import eventually, new_project, service
 
 def test_failed_service_is_listed_until_it_is_stopped(cluster):
     def listed():
-        problems = cluster.hosts[-1].json("status")["problems"]
+        problems = cluster.hosts[-1].read("status")["problems"]
         return [(it["code"], it["subject"]) for it in problems if "job" in it]
 
     # Its first process ignores SIGTERM, so a stop ends it with exit code 137.
@@ -26,7 +26,7 @@ def test_failed_service_is_listed_until_it_is_stopped(cluster):
 
 def test_up_does_not_report_a_crash_loop_as_ready(cluster):
     def codes():
-        return [it["code"] for it in cluster.first.json("status")["problems"] if "job" in it]
+        return [it["code"] for it in cluster.first.read("status")["problems"] if "job" in it]
 
     project = new_project(cluster, "loop")
     project.define({"app": service("sleep 1; exit 3", restart="always")})

@@ -42,7 +42,7 @@ def expect_rows(cluster: Cluster, expected: str = "old", task: str = "db") -> No
 
 
 def warns_of(host: Host, name: str) -> bool:
-    return any(name in warning for warning in host.json("status")["warnings"])
+    return any(name in warning for warning in host.read("status")["warnings"])
 
 
 def expect_everywhere(cluster: Cluster, name: str, *listing: str) -> None:

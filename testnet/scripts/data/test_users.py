@@ -165,7 +165,7 @@ def test_force_deletes_data_without_an_unreachable_node(cluster):
     assert n1.find("rows") and warns_of(n1, "ledger")
     n1.cli("volume", "rm", "--force", "ledger")
     expect_file(cluster, "rows", {})
-    wait_until("n3 to be lost", lambda: n1.json("status")["view"]["silent"], TIMEOUT)
+    wait_until("n3 to be lost", lambda: n1.read("status")["view"]["silent"], TIMEOUT)
     n1.cli("rm", "report")
     expect_error(n1, "in_use", "image", "rm", image_name("rare"))
 

@@ -139,7 +139,7 @@ class Checkout:
             except OSError as error:
                 raise Failure(str(error)) from error
 
-        return wait_until("the containers to listen", attempt, interval=0.05)
+        return wait_until("the containers to listen", attempt)
 
     def _facts(self) -> Facts:
         facts: Facts = defaultdict(list)

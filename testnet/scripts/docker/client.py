@@ -1,17 +1,15 @@
 """The unmodified Docker CLI with its Compose plugin, bound to one socket."""
 
 import fcntl
-import http.client
 import json
 import os
 import select
-import socket
 import struct
 import subprocess
 import termios
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +17,7 @@ from typing import Any
 from ..common import Arg, Failure, run
 from ..common.command import Result
 from ..common.conda import conda_program
+from ..common.unix_http import unix_connection
 
 TIMEOUT = 40
 ROWS, COLUMNS = 31, 97
@@ -110,16 +109,10 @@ class Client:
 
     def request(self, method: str, path: str, body: str | None = None) -> tuple[int, Any]:
         """Return the status and the JSON body of a request that the CLI cannot make."""
-        with closing(http.client.HTTPConnection("docker")) as connection:
-            connection.sock = socket.socket(socket.AF_UNIX)
-            connection.sock.settimeout(TIMEOUT)
-            try:
-                connection.sock.connect(str(self.socket))
-                connection.request(method, path, body, {"Content-Type": "application/json"})
-                response = connection.getresponse()
-                return response.status, json.loads(response.read() or "null")
-            except (OSError, ValueError) as error:
-                raise Failure(f"{method} {path}: {error!r}") from error
+        with unix_connection(self.socket, f"{method} {path}") as connection:
+            connection.request(method, path, body, {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            return response.status, json.loads(response.read() or "null")
 
     @contextmanager
     def session(self, *args: Arg) -> Iterator[Session]:

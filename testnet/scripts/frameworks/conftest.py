@@ -17,7 +17,7 @@ def install() -> None:
 def prepare(cluster: Cluster) -> None:
     for host, rack in zip(cluster.hosts, RACKS, strict=True):
         assert isinstance(host, Node)
-        host.id = host.json("status")["node"]
+        host.id = host.read("status")["node"]
         host.cli("node", "label", host.name, f"rack={rack}")
     cluster.first.load("busybox")
 

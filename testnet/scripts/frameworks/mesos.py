@@ -58,9 +58,11 @@ class Node(Host):
 
     def crash_agent(self) -> None:
         """Kill the agent and leave its tasks running."""
-        pid = self.json("status")["pid"]
+        pid = self.read("status")["pid"]
         run(*self.prefix, "sh", "-c", f"kill -KILL {pid}")
-        wait_until("the agent to exit", lambda: not self.path(Path(f"/proc/{pid}")).exists())
+        wait_until(
+            "the agent to exit", lambda: not self.path(Path(f"/proc/{pid}")).exists(), interval=0.2
+        )
 
 
 class Mesos:
@@ -93,7 +95,7 @@ class Mesos:
         self.cli("namespace", "set", name, "--reset", *policy)
 
         def replicated() -> bool:
-            views = [node.json("namespace", "inspect", name)["policy"] for node in self.nodes]
+            views = [node.read(f"namespaces/{name}")["policy"] for node in self.nodes]
             return all(view == views[0] for view in views)
 
         wait_until("all nodes to have the policy", replicated, timeout=20, interval=0.02)
@@ -105,7 +107,7 @@ class Mesos:
 
     def tasks(self, label: str, ended: bool = False) -> list[Json]:
         """Return the native view of the tasks with a label, given as NAME or NAME=VALUE."""
-        tasks = self.nodes[0].items("ps", "-a", "-f", f"label={label}")
+        tasks = self.nodes[0].listed("tasks", all="true", labels=label)
         return [task for task in tasks if task["ended"] == ended]
 
 
@@ -114,9 +116,9 @@ def wait_until_idle(cluster: Cluster) -> None:
 
     def idle() -> bool:
         for node in cluster.hosts:
-            tasks = [task["task"] for task in node.items("ps") if not task["ended"]]
+            tasks = [task["task"] for task in node.listed("tasks") if not task["ended"]]
             expect(f"tasks seen by {node.name}", tasks, [])
-            view = node.json("node", "inspect", node.name)
+            view = node.read(f"nodes/{node.name}")
             expect(f"free capacity of {node.name}", view["free"], view["capacity"])
         return True
 

@@ -225,7 +225,7 @@ def test_every_route_and_role(mesos: Mesos) -> None:
     for_each_route(check)
     expect_none(problems)
 
-    pid = node.json("status")["pid"]
+    pid = node.read("status")["pid"]
     call_route(node, "POST /v1/down", mesos.admin_token, "", job).expect("an admin's down", 200)
     wait_until("the agent to exit", lambda: not node.path(Path(f"/proc/{pid}")).exists())
     node.up()

@@ -111,6 +111,7 @@ def test_peer_that_was_isolated_extends_the_failover_timeout(mesos: Mesos) -> No
                 (it["id"], it["state"]) == (old.id, "disconnected")
                 for it in third.items("framework", "ls")
             ),
+            interval=0.2,
         )
     wait_for_members(mesos.nodes)
     # Nothing may happen, so there is no event to wait for.
@@ -258,13 +259,15 @@ def test_pi_example_survives_its_peer(mesos: Mesos) -> None:
     inbox.wait("half of the results", lambda: len(printed("finished")) >= SLICES // 2, 60)
 
     def tasks() -> list[Json]:
-        listed = survivors[0].items("ps", "-a", "-f", f"label=mesos.framework={framework_id}")
+        listed = survivors[0].listed("tasks", all="true", labels=f"mesos.framework={framework_id}")
         return [it for it in listed if it["node_name"] != peer.name]
 
     def slice_of(task: Json) -> str:
         return str(task["labels"]["mesos.task"].partition(".")[0])
 
-    running = wait_until("tasks", lambda: [it for it in tasks() if it["state"] == "running"])
+    running = wait_until(
+        "tasks", lambda: [it for it in tasks() if it["state"] == "running"], interval=0.2
+    )
     peer.power_off()
     mesos.cleanup.callback(wait_for_members, mesos.nodes)
     mesos.cleanup.callback(peer.boot)

@@ -28,7 +28,7 @@ def wait_for(framework: Raw, node: Node, task_id: str, state: str, **fields: str
 
 def wait_until_replicated(framework: Raw, node: Node, count: int) -> None:
     def listed() -> bool:
-        tasks = node.items("ps", "-f", f"label=mesos.framework={framework.id}")
+        tasks = node.listed("tasks", labels=f"mesos.framework={framework.id}")
         return [it["state"] for it in tasks] == ["running"] * count
 
     wait_until(f"{count} tasks at {node.name}", listed)

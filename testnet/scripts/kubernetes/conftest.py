@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from ..cluster import KUBERNETES_WORKLOADS, Cluster, Setup
+from ..cluster import Cluster, Setup
 from ..common import apt_install
 from ..common.hosts import Host
+from ..conftest import PASSED
 from .install import install_control_plane, install_kubectl
-from .kubectl import IMAGE, LISTEN, Kubectl, eventually
+from .kubectl import IMAGE, LISTEN, WORKLOADS, Kubectl, eventually
 from .real import ADMIN_CONFIG, control_plane, debian_archive
 from .target import Target
 
@@ -72,7 +73,8 @@ def target(request: pytest.FixtureRequest, cluster: Cluster, server: str) -> Ite
     if real:
         kubectl.wait("create", "serviceaccount/default")
     yield target
-    # pytest shows this only for a failed test.
-    print(kubectl.run("get", "pods", "-o", "wide", check=False).stdout)
-    kubectl("delete", KUBERNETES_WORKLOADS, "--all", "--wait=false")
+    if not request.node.stash.get(PASSED, False):
+        print(kubectl.run("get", "pods", "-o", "wide", check=False).stdout)
+    if kinds := kubectl.kinds_in_use(*WORKLOADS):
+        kubectl("delete", kinds, "--all", "--wait=false")
     eventually("all tasks to stop", target.nodes, [])

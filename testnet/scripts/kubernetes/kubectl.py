@@ -6,7 +6,7 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -43,14 +43,17 @@ API_VERSIONS = {
     "RoleBinding": f"{RBAC}/v1",
     "StatefulSet": "apps/v1",
 }
+WORKLOADS = ("cronjobs", "jobs", "daemonsets", "deployments", "statefulsets", "pods")
 
 
-def eventually(what: str, actual: Callable[[], object], expected: object) -> None:
+def eventually(
+    what: str, actual: Callable[[], object], expected: object, interval: float | None = None
+) -> None:
     def matches() -> bool:
         expect("last value", actual(), expected)
         return True
 
-    wait_until(what, matches, TIMEOUT, interval=0.4)
+    wait_until(what, matches, TIMEOUT, interval)
 
 
 def stays(what: str, actual: Callable[[], object], expected: object, seconds: float = 1.5) -> None:
@@ -96,7 +99,7 @@ class Kubectl:
 
     def containers(self, pod: str) -> dict[str, Json]:
         """Return the status of each container and init container by name."""
-        status = self.get("pod", pod)["status"]
+        status = self.read("pods", f"/{pod}")["status"]
         statuses = status.get("initContainerStatuses", []) + status.get("containerStatuses", [])
         return {container["name"]: container for container in statuses}
 
@@ -128,28 +131,41 @@ class Kubectl:
         """Wait until the app has exactly this many pods, all ready."""
 
         def ready() -> list[Json]:
-            pods = self.get("pods", "-l", f"app={app}")["items"]
+            pods = self.read("pods", f"?labelSelector=app%3D{app}")["items"]
             expect("readiness", [is_ready(it) for it in pods], [True] * count)
             return list(pods)
 
-        return wait_until(f"{count} pods of {app}", ready, TIMEOUT, interval=0.4)
+        return wait_until(f"{count} pods of {app}", ready, TIMEOUT)
 
     def output(self, name: str, script: str, container: Json | None = None, **spec: object) -> str:
         """Run a script in a pod to completion and return its log."""
         self.apply(pod(name, script, container, **spec))
 
         def ended() -> str | None:
-            phase = self.get("pod", name)["status"]["phase"]
+            phase = self.read("pods", f"/{name}")["status"]["phase"]
             return phase if phase in ("Succeeded", "Failed") else None
 
-        phase = wait_until(f"the pod {name} to end", ended, TIMEOUT, interval=0.4)
+        phase = wait_until(f"the pod {name} to end", ended, TIMEOUT)
         log = self("logs", name)
         expect(f"phase of {name}, whose log is {log!r}", phase, "Succeeded")
         return log
 
-    @cached_property
+    def read(self, resource: str, suffix: str = "") -> Any:
+        """Read without starting kubectl, for waits and cleanup. `suffix` is /NAME or a query."""
+        groups = {f"{kind.lower()}s": f"apis/{version}" for kind, version in API_VERSIONS.items()}
+        scope = f"namespaces/{self.namespace}/" if self.namespace else ""
+        path = f"/{groups.get(resource, 'api/v1')}/{scope}{resource}{suffix}"
+        if "token" not in self._settings["users"][0]["user"]:
+            return json.loads(self("get", "--raw", path))
+        return self.request("GET", path).json()
+
+    @property
     def _settings(self) -> Any:
-        return json.loads(self("config", "view", "--raw", "-o", "json"))
+        return _parse_config(self.binary, self.config, self.config.read_text())
+
+    def kinds_in_use(self, *resources: str) -> str:
+        """Return all of these resources as kubectl takes them, unless none has an object."""
+        return ",".join(resources) if any(self.read(name)["items"] for name in resources) else ""
 
     def request(
         self, method: str, path: str, body: object = None, token: str | None = None
@@ -171,6 +187,12 @@ class Kubectl:
         actual = [status.get(key) for key in ("kind", "status", "code")]
         expect(what, actual, ["Status", "Failure", reply.status])
         return status
+
+
+@cache
+def _parse_config(binary: Path, config: Path, _text: str) -> Any:
+    view = ["config", "view", "--flatten", "-o", "json"]
+    return json.loads(run(binary, f"--kubeconfig={config}", *view).stdout)
 
 
 def is_ready(pod: Json) -> bool:

@@ -26,13 +26,13 @@ class Target:
         return replace(self.kubectl, config=write_kubeconfig(host, file, "--role", role, *flags))
 
     def host_of(self, pod: str) -> Host:
-        name = self.kubectl.get("pod", pod)["spec"]["nodeName"]
+        name = self.kubectl.read("pods", f"/{pod}")["spec"]["nodeName"]
         return next(host for host in self.hosts if host.name == name)
 
     def tasks(self) -> list[Json]:
         """Return Starling's unfinished tasks in the test's namespace."""
         prefix = f"{self.kubectl.namespace}/"
-        tasks = self.hosts[0].items("ps")
+        tasks = self.hosts[0].listed("tasks")
         return [it for it in tasks if it["task"].startswith(prefix) and not it["ended"]]
 
     def nodes(self) -> list[str]:

@@ -247,11 +247,11 @@ def test_probes(target: Target) -> None:
     )
 
     def restarts(name: str) -> int:
-        statuses = kubectl.get("pod", name)["status"].get("containerStatuses", [])
+        statuses = kubectl.read("pods", f"/{name}")["status"].get("containerStatuses", [])
         return sum(it["restartCount"] for it in statuses)
 
     kubectl.wait_for_phase("unready", "Running")
-    wait_until("a restart after a failed probe", partial(restarts, "dead"), TIMEOUT, interval=0.4)
+    wait_until("a restart after a failed probe", partial(restarts, "dead"), TIMEOUT)
     expect("ready with a failing probe", is_ready(kubectl.get("pod", "unready")), False)
     expect("restarts for a readiness probe", restarts("unready"), 0)
 

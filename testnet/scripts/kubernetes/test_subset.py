@@ -48,7 +48,7 @@ def test_cron_job(target: Target) -> None:
         manifest("CronJob", "paused", spec=spec | {"suspend": True}),
     )
     expect("cron jobs", [it["NAME"] for it in kubectl.table("cronjobs")], ["paused", "tick"])
-    runs = wait_until("the next minute", lambda: kubectl.get("jobs")["items"], 60 + TIMEOUT, 2)
+    runs = wait_until("the next minute", lambda: kubectl.read("jobs")["items"], 60 + TIMEOUT, 2)
     name = runs[0]["metadata"]["name"]
     kubectl.wait("condition=Complete", f"job/{name}")
     expect("log", kubectl("logs", f"job/{name}"), "tick\n")
@@ -104,7 +104,7 @@ def test_volume_claim(target: Target) -> None:
     expect("claims", [it["STATUS"] for it in kubectl.table("pvc")], ["Bound"])
 
     def native() -> list[str]:
-        listed = target.hosts[0].items("volume", "ls")
+        listed = target.hosts[0].listed("volumes")
         return [it["name"] for it in listed if it["namespace"] == kubectl.namespace]
 
     expect("native volumes", native(), ["data"])
@@ -325,7 +325,7 @@ def test_healing(target: Target) -> None:
         expect("a ready pod is on the lost node", victim.name in nodes_of(pods), False)
         return {it["metadata"]["name"] for it in pods}
 
-    names = wait_until("the pods to be replaced", healed, TIMEOUT, interval=0.4)
+    names = wait_until("the pods to be replaced", healed, TIMEOUT)
     states = {it["NAME"]: it["STATUS"] for it in kubectl.table("nodes")}
     expect("nodes", (states[survivor.name], states[victim.name]), ("Ready", "NotReady"))
     script = "for i in $(seq 80); do timeout 2 wget -qO- http://web:8080/; done"

@@ -146,7 +146,7 @@ def start_service(cluster: Cluster, name: str, *flags: Arg, command: Sequence[st
 
 def service_view(cluster: Cluster, name: str, host: Host | None = None) -> dict[str, Any]:
     """Return a host's view of `NAME` or `NAMESPACE/NAME`."""
-    for item in (host or cluster.first).items("network", "services"):
+    for item in (host or cluster.first).listed("services"):
         if f"{item['namespace']}/{item['name']}".removeprefix("default/") == name:
             return item
     raise Failure(f"no service {name}")
@@ -193,7 +193,7 @@ def client_on(cluster: Cluster, host: Host) -> Task:
 
 def paths_of(cluster: Cluster, host: Host) -> dict[str, str]:
     """Return `direct`, `down` or the relay's name for each peer of a host."""
-    peers = host.json("network", "status")["peers"]
+    peers = host.read("overlay")["peers"]
     return {it["node"]: it["relay"] or it["path"] for it in peers}
 
 
@@ -231,7 +231,7 @@ def under_load(cluster: Cluster, host: Host, url: str) -> Iterator[None]:
 def reset(cluster: Cluster) -> None:
     """Return to connected hosts that run only the shared jobs."""
     cluster.recover()
-    jobs = cluster.first.items("jobs", "-a")
+    jobs = cluster.first.listed("jobs", all="true")
     if extra := [job["id"] for job in jobs if job["name"] not in SHARED_JOBS]:
         cluster.first.cli("rm", *extra)
     expect_direct(cluster)

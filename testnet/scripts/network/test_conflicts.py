@@ -78,7 +78,7 @@ def test_networks_inside_the_range(cluster):
             subnet = ip_network(f"{server}/24", strict=False)
             route = ["route", "add", str(subnet), "via", "192.0.2.254", "metric", "9"]
             run(*n2.prefix, "ip", *route)
-        eventually("the block", lambda: n1.json("network", "status")["block"] == str(block), False)
+        eventually("the block", lambda: n1.read("overlay")["block"] == str(block), False)
         eventually("web", lambda: service_view(cluster, "web")["address"] == str(service), False)
         wait_until_connected(cluster)
         for host in (n1, n2):

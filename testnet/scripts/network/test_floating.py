@@ -127,7 +127,7 @@ def test_addresses_of_others(cluster, holder):
     expect_error(n1, "not_found", "network", "address", "rm", "192.0.2.51")
 
     def is_reported():
-        return any(ADDRESS in text for text in holder.json("network", "status")["warnings"])
+        return any(ADDRESS in text for text in holder.read("overlay")["warnings"])
 
     run("ip", "address", "add", f"{ADDRESS}/32", "dev", "lan")
     try:

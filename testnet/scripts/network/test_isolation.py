@@ -32,6 +32,7 @@ def test_network_commands(cluster: Cluster) -> None:
     expect("a job in an unknown network is refused", unknown.returncode != 0, True)
     start_service(cluster, "member", *on(n2), "--network", "spare", command=IDLE)
     ready_tasks(cluster, "member")
+    assert service_view(cluster, "member", n2) in n2.items("network", "services")
     view = n2.json("network", "inspect", "spare")
     expect("labels and jobs", (view["labels"], view["jobs"]), ({"tier": "back"}, ["member"]))
     expect("listed", "spare" in [it["name"] for it in n2.items("network", "ls")], True)

@@ -207,6 +207,6 @@ def test_many_streams(cluster: Cluster) -> None:
                 return any(HEADERS in frame_kinds(it) for it in received.values())
 
             # An earlier request could take one of the slots, and then free it.
-            wait_until("the proxy to refuse a stream", has_response, TIMEOUT)
+            wait_until("the proxy to refuse a stream", has_response, TIMEOUT, interval=0.2)
             expect("status of another request", answer(), "503")
         eventually("the proxy to recover", answer, "200")

@@ -95,7 +95,7 @@ def test_blocked_tunnel(cluster: Cluster) -> None:
     host = cluster.hosts[0]
 
     def warnings() -> int:
-        return len(json.loads(host.cli("network", "status", "--json").stdout)["warnings"])
+        return len(host.read("overlay")["warnings"])
 
     before = warnings()
     with dropping(f"udp dport {TUNNEL_PORT}", f"udp sport {TUNNEL_PORT}"):
@@ -114,7 +114,7 @@ def test_agent_restart(cluster: Cluster) -> None:
             if way == "down":
                 n2.cli("down")
             else:
-                run(*n2.prefix, "kill", "-KILL", str(n2.json("status")["pid"]))
+                run(*n2.prefix, "kill", "-KILL", str(n2.read("status")["pid"]))
             expect("node", client.get(through)["node"], n3.name)
             served = nodes(run(*sampling(f"http://{n2.address}:{WEB_PORT}")).stdout)
             expect("the ingress port reaches other nodes", served >= {n1.name, n3.name}, True)
@@ -165,7 +165,7 @@ def test_small_path_mtu(cluster: Cluster) -> None:
     def mtu(near: Host, far: Host) -> int:
         # An idle tunnel is rarely measured.
         clients[near.name].run("ping", "-c3", "-i0.2", "-W1", "-s900", web[far.name].address)
-        peers = near.json("network", "status")["peers"]
+        peers = near.read("overlay")["peers"]
         return next(int(it["mtu"] or 0) for it in peers if it["node"] == far.name)
 
     expect("MTU", mtu(n1, n2), 1420)
@@ -189,7 +189,7 @@ def test_subnet_change(cluster: Cluster) -> None:
     cluster.first.cli("network", "configure", "--subnet", subnet)
 
     def has_moved() -> bool:
-        views = [host.json("network", "status") for host in cluster.hosts]
+        views = [host.read("overlay") for host in cluster.hosts]
         expect("subnets", {it["subnet"] for it in views}, {subnet})
         expect("number of blocks", len({it["block"] for it in views} - {None}), 3)
         expect_connected(cluster)

@@ -14,9 +14,9 @@ from ..backups.repositories import path_repository
 from ..backups.steps import back_up, configure, new_volume
 from ..cluster import Cluster
 from ..common import apt_install, cached, expect, run
-from ..hardware import disk_filled
 from ..common.hosts import Host, partitioned, wait_for_members
 from ..frameworks.wire import Json
+from ..hardware import disk_filled
 from ..network.lab import certificate, dropping
 from ..network.steps import TUNNEL_PORT
 from ..volumes.steps import BUSYBOX, RUN, eventually, run_batch, start_service

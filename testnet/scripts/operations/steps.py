@@ -1,15 +1,16 @@
 """The cluster setup and the common steps of the operations tests."""
 
-import http.client
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import quote
 
 from ..cluster import Cluster, Setup, load_busybox
-from ..common import Arg, Failure, apt_install, run, wait_until
+from ..common import Arg, apt_install, run, wait_until
 from ..common.hosts import Host
+from ..common.unix_http import unix_connection
 from ..frameworks.wire import Json, Reply, bearer, exchange, request
 from ..network.lab import background
 from ..volumes.steps import TIMEOUT, eventually, start_service
@@ -30,14 +31,8 @@ def api(host: Host, route: str, body: object = None, token: str | None = None) -
     if token:
         tls = ssl.create_default_context(cafile=host.path(host.data / "http-cert.pem"))
         return request(f"{host.address}:{HTTPS_PORT}", method, path, body, bearer(token), tls)
-    with closing(http.client.HTTPConnection("localhost")) as connection:
-        connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(TIMEOUT)
-        try:
-            connection.sock.connect(str(host.socket))
-            return exchange(connection, method, path, body, {})
-        except (OSError, http.client.HTTPException) as error:
-            raise Failure(f"{route} on {host.name}: {error!r}") from error
+    with unix_connection(host.socket, f"{route} on {host.name}") as connection:
+        return exchange(connection, method, path, body, {})
 
 
 def create_token(host: Host, role: str, *flags: str) -> str:
@@ -53,14 +48,14 @@ def wait_for_problem(host: Host, code: str, subject: str, timeout: float = TIMEO
         matches = (it for it in problems(host) if (it["code"], it["subject"]) == (code, subject))
         return next(matches, None)
 
-    return wait_until(f"{host.name} to list {code} of {subject}", listed, timeout)
+    return wait_until(f"{host.name} to list {code} of {subject}", listed, timeout, interval=0.2)
 
 
 def wait_for_no_problem(host: Host, subject: str) -> None:
     def codes() -> list[str]:
         return [problem["code"] for problem in problems(host) if problem["subject"] == subject]
 
-    eventually(f"the problems of {subject} on {host.name}", codes, [])
+    eventually(f"the problems of {subject} on {host.name}", codes, [], interval=0.1)
 
 
 def on(host: Host) -> list[str]:
@@ -69,7 +64,7 @@ def on(host: Host) -> list[str]:
 
 def wait_until_ready(host: Host, job: str, replicas: int = 1) -> None:
     def ready() -> int:
-        return int(host.json("inspect", job)[0]["ready"])
+        return int(host.read(f"jobs/{quote(job, safe='')}")["ready"])
 
     eventually(f"the ready replicas of {job}", ready, replicas)
 
@@ -90,8 +85,8 @@ def pass_checks(host: Host, job: str) -> None:
 
 
 def kill_agent(host: Host) -> None:
-    run(*host.prefix, "kill", "-KILL", str(host.json("status")["pid"]))
-    wait_until("the agent to exit", lambda: host.cli("status", check=False).returncode, TIMEOUT)
+    run(*host.prefix, "kill", "-KILL", str(host.read("status")["pid"]))
+    wait_until("the agent to exit", lambda: not host.is_up(), TIMEOUT, interval=0.2)
 
 
 def wait_for_port(address: str, port: int) -> None:

@@ -67,7 +67,7 @@ def sender_and_others(cluster):
 
     def agreed():
         senders = {
-            frozenset(item.get("sender") for item in host.items("alert", "ls"))
+            frozenset(item.get("sender") for item in host.listed("alerts"))
             for host in cluster.hosts
         }
         return [host for host in cluster.hosts if senders == {frozenset([host.name])}]
@@ -80,7 +80,7 @@ def wait_for_alerts(server, subject, *statuses):
     def arrived():
         return len(server.statuses(HOOK, subject)) >= len(statuses)
 
-    wait_until(f"{statuses} for {subject}", arrived, TIMEOUT)
+    wait_until(f"{statuses} for {subject}", arrived, TIMEOUT, interval=0.2)
     assert server.statuses(HOOK, subject) == list(statuses)
     return server.alerts(HOOK, subject)
 

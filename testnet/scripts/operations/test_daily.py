@@ -37,7 +37,9 @@ def test_context_falls_back_to_another_member(cluster):
     n1.power_off()
     assert client.json("status")["name"] in ("n2", "n3")
     client.cli(*RUN, "-d", "--name", "remote", BUSYBOX, "true")
-    eventually("the jobs", lambda: [job["name"] for job in n2.items("jobs", "-a")], ["remote"])
+    eventually(
+        "the jobs", lambda: [job["name"] for job in n2.listed("jobs", all="true")], ["remote"]
+    )
 
 
 def test_login_of_a_released_client_keeps_working(cluster):
@@ -88,7 +90,7 @@ def test_up_applies_a_listener_to_a_running_agent(cluster):
     status = n2.json("status")
     assert status["listeners"].keys() >= {"http", "marathon"}
     n2.cli("up", f"--marathon-listen={address}")
-    assert n2.json("status")["pid"] == status["pid"]
+    assert n2.read("status")["pid"] == status["pid"]
 
     with port_held(n2, TAKEN_PORT):
         result = n2.cli("up", f"--marathon-listen={n2.address}:{TAKEN_PORT}", check=False)
@@ -129,11 +131,11 @@ def test_removing_a_schedule_removes_its_runs(cluster):
     n1.cli(*RUN, "-d", "--name", "tick-tock", BUSYBOX, "true")
 
     def names(host):
-        return [job["name"] for job in host.items("jobs", "-a")]
+        return [job["name"] for job in host.listed("jobs", all="true")]
 
-    wait_until("three runs", lambda: len(names(n2)) >= 5, TIMEOUT)
+    wait_until("three runs", lambda: len(names(n2)) >= 5, TIMEOUT, interval=0.2)
     n2.cli("stop", "tick")
-    eventually("the last run to finish", lambda: n2.json("status")["jobs_live"], 0)
+    eventually("the last run to finish", lambda: n2.read("status")["jobs_live"], 0)
     assert len(names(n2)) >= 5
     n2.cli("rm", "tick")
     for host in cluster.hosts:

@@ -83,7 +83,7 @@ def test_restart_after_a_failed_health_check_names_it(cluster):
     start_ready(cluster, "app", *on(n2), *check)
     assert not n1.items("ps", "app")[0].get("last_end")
     fail_checks(n2, "app")
-    end = wait_until("a restart", lambda: n1.items("ps", "app")[0].get("last_end"), TIMEOUT)
+    end = wait_until("a restart", lambda: n1.listed("tasks", job="app")[0].get("last_end"), TIMEOUT)
     assert "health" in end["detail"], end
 
 

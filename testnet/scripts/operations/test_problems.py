@@ -273,7 +273,7 @@ def test_crash_loop_ends_after_a_minute_of_running(cluster):
     fails_five_times = "echo >>/data/starts; test $(wc -l </data/starts) -gt 5"
     start_service(cluster, "flaky", *on(n2), "-v", "state:/data", on_start=fails_five_times)
     wait_for_problem(n1, "task_crashing", "flaky")
-    eventually("the restarts", lambda: n1.items("ps", "flaky")[0]["restarts"], 5)
+    eventually("the restarts", lambda: n1.listed("tasks", job="flaky")[0]["restarts"], 5)
     eventually("the task", lambda: n1.running_on("flaky"), ["n2"])
     time.sleep(max(0, n1.items("ps", "flaky")[0]["since"] / 1000 + 45 - time.time()))
     assert [problem["code"] for problem in problems(n1)] == ["task_crashing"]

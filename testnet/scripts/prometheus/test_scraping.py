@@ -132,7 +132,7 @@ def cluster_setup():
 
 def start_web(host):
     host.cli("run", "-d", "--name", "web", "--replicas", "3", "--exec", "--", "sleep", "1h")
-    wait_until("the replicas", lambda: host.json("status")["tasks_running"] == 3)
+    wait_until("the replicas", lambda: host.read("status")["tasks_running"] == 3)
 
 
 def start_web_and_busy(host):

@@ -115,7 +115,7 @@ class Round:
     def killed_agent(self) -> None:
         host = self._holder()
         log(f"kill the agent of {host.name}")
-        run(*host.prefix, "kill", "-s", "KILL", str(host.json("status")["pid"]))
+        run(*host.prefix, "kill", "-s", "KILL", str(host.read("status")["pid"]))
         self._pause(0.5, 4)
         host.up()
 
@@ -126,7 +126,12 @@ class Round:
             primary.cli("exec", database.name, "dd", "if=/dev/urandom", *ballast, "conv=fsync")
             replica.limit_download(RESYNC_RATE)
             received = replica.received_bytes()
-        wait_until("the resync", lambda: replica.received_bytes() > received + (1 << 20), TIMEOUT)
+        wait_until(
+            "the resync",
+            lambda: replica.received_bytes() > received + (1 << 20),
+            TIMEOUT,
+            interval=0.2,
+        )
         self._pause(0, 2)
         self._interrupt(self._holder())
         replica.limit_download(None)
@@ -141,7 +146,7 @@ class Round:
         target = self.random.choice(self._others(source))
         wait_until(
             "the nodes to accept work after a full disk",
-            lambda: not any(node.get("declines") for node in source.items("node", "ls")),
+            lambda: not any(node.get("declines") for node in source.listed("nodes")),
         )
         log(f"move to {target.name}")
         source.cli("volume", "move", "-d", self.database.name, target.name)

@@ -58,6 +58,7 @@ class Volume:
             f"the copy of {self.name} on {host.name} to be {' or '.join(states)}",
             lambda: self.states(seen_by or host).get(host.name) in states,
             TIMEOUT,
+            interval=0.2,
         )
 
     def wait_healthy(self, primary: Host | None = None) -> Roles:
@@ -70,7 +71,7 @@ class Volume:
                 expect("primary", roles[0].primary.name, primary.name)
             return roles[0]
 
-        return wait_until(f"{self.name} to be healthy", healthy, TIMEOUT, interval=0.4)
+        return wait_until(f"{self.name} to be healthy", healthy, TIMEOUT)
 
     def _healthy_roles(self, observer: Host) -> Roles:
         view, hosts = self.view(observer), self.cluster.powered

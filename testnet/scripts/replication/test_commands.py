@@ -136,7 +136,6 @@ def test_conversion_to_small_image_keeps_data(cluster):
     _expect_no_images(cluster)
 
 
-@pytest.mark.slow
 def test_change_number_of_copies(cluster):
     volume = Volume(cluster)
     service = serve(volume, volume.create(cluster.first).primary)

@@ -47,7 +47,6 @@ def test_forced_promotion_keeps_diverged_copy(cluster):
     service.expect_on(n1)
 
 
-@pytest.mark.slow
 def test_forced_promotion_deposes_running_primary(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
@@ -84,7 +83,6 @@ def test_min_copies_holds_writes_and_needs_no_force(cluster):
     service.expect_on(n2)
 
 
-@pytest.mark.slow
 def test_lowering_min_copies_releases_writes(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
@@ -96,7 +94,6 @@ def test_lowering_min_copies_releases_writes(cluster):
     service.expect_on(n2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", ["peer", "promote"])
 def test_restarted_primary_waits(cluster, release):
     n1, n2 = cluster.hosts
@@ -114,7 +111,6 @@ def test_restarted_primary_waits(cluster, release):
     service.expect_on(n1)
 
 
-@pytest.mark.slow
 def test_interrupted_resync_leaves_earlier_state(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
@@ -131,7 +127,6 @@ def test_interrupted_resync_leaves_earlier_state(cluster):
     service.expect_on(n2)
 
 
-@pytest.mark.slow
 def test_incomplete_copy_is_not_promoted(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
@@ -152,12 +147,13 @@ def _cut_primary_during_resync(volume):
     n1, n2 = volume.cluster.hosts
     received = n2.received_bytes()
     volume.wait_state(n2, "syncing", seen_by=n1)
-    wait_until("a part of the resync", lambda: n2.received_bytes() > received + 10 * MIB)
+    wait_until(
+        "a part of the resync", lambda: n2.received_bytes() > received + 10 * MIB, interval=0.2
+    )
     n1.power_off()
     n2.limit_download(None)
 
 
-@pytest.mark.slow
 def test_down_stops_task_whose_write_is_held(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)

@@ -64,7 +64,7 @@ def expect_waiting(lab, job):
 
     def causes():
         """A task that may not run again stays `starting`, and only its node reports the cause."""
-        warnings = [warning for node in lab.nodes for warning in node.json("status")["warnings"]]
+        warnings = [warning for node in lab.nodes for warning in node.read("status")["warnings"]]
         return printed("why") + "".join(warning for warning in warnings if job in warning)
 
     wait_until("a cause that names the share", lambda: EXPORT in causes())

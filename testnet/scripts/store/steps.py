@@ -185,7 +185,7 @@ def containers(cluster: Cluster, host: Host | None = None) -> dict[str, Any]:
 @contextmanager
 def agent_down(host: Host) -> Iterator[None]:
     """Kill the agent, and start it after the block. Its tasks keep running."""
-    pid = host.json("status")["pid"]
+    pid = host.read("status")["pid"]
     run(*host.prefix, "kill", "-KILL", str(pid))
     wait_for_exit(host, pid)
     yield

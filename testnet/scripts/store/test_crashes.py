@@ -35,7 +35,7 @@ def cluster_setup():
 @contextmanager
 def killed_at(host, append):
     """Kill the agent when it syncs this append, or else after the block. Then start it."""
-    pid = host.json("status")["pid"]
+    pid = host.read("status")["pid"]
     inject = f"--inject=fdatasync:signal=KILL:when={append}"
     strace = ["strace", "-f", "--trace=fdatasync", inject, f"--attach={pid}"]
     strace += [f"--trace-path={host.data}/journal.{suffix}" for suffix in ("tail", "redb")]

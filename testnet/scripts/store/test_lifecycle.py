@@ -86,7 +86,7 @@ def test_automatic_removal_survives_an_agent_restart(cluster, exits):
         assert containers(cluster) == {container: ("brief", "running")}
         end()
     # No Docker request may be needed to start the removal.
-    eventually("the job to be removed", lambda: host.items("jobs", "-a"), [])
+    eventually("the job to be removed", lambda: host.listed("jobs", all="true"), [])
     assert containers(cluster) == {}
 
 
@@ -106,7 +106,7 @@ def test_garbage_collection_spares_containers_and_kubernetes_jobs(cluster):
         host.cli("stop", name)
 
     def collected():
-        jobs = {job["id"]: job["name"] for job in host.json("jobs", "-a")["items"]}
+        jobs = {job["id"]: job["name"] for job in host.listed("jobs", all="true")}
         return "collected" not in jobs.values() and jobs
 
     assert ids <= wait_until("garbage collection", collected, 90, 3).keys()

@@ -32,12 +32,14 @@ def archives() -> dict[str, Path]:
     }
 
 
-def eventually(what: str, actual: Callable[[], object], expected: object) -> None:
+def eventually(
+    what: str, actual: Callable[[], object], expected: object, interval: float | None = None
+) -> None:
     def matches() -> bool:
         expect("last value", actual(), expected)
         return True
 
-    wait_until(what, matches, TIMEOUT, interval=0.1)
+    wait_until(what, matches, TIMEOUT, interval)
 
 
 def expect_error(host: Host, code: str, *args: Arg) -> None:
@@ -93,7 +95,7 @@ def without_udp(cluster: Cluster) -> Iterator[None]:
     """Drop UDP between the hosts, and wait until they have reconnected over TCP."""
 
     def transports() -> set[tuple[str, str | None]]:
-        peers = [it for host in cluster.hosts for it in host.items("node", "ls") if not it["me"]]
+        peers = [it for host in cluster.hosts for it in host.listed("nodes") if not it["me"]]
         return {(it["state"], it.get("over")) for it in peers}
 
     run("nft", "-f", "-", stdin=DROP_UDP)

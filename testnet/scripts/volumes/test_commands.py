@@ -42,7 +42,8 @@ def test_rm_refuses_volume_in_use(cluster: Cluster) -> None:
     create_volume(cluster, "data", n3)
     start_service(cluster, "db", "-v", "data:/data", on_start=record("rows"))
     expect_file(cluster, "rows", {"n3": "n3"})
-    expect("users of the volume", cluster.volumes()["data"]["used_by"], ["db"])
+    listed = {volume["name"]: volume for volume in cluster.first.items("volume", "ls")}
+    expect("users of the volume", listed["data"]["used_by"], ["db"])
     expect_error(n1, "in_use", "volume", "rm", "data")
     expect_error(n1, "in_use", "volume", "rm", "data", "--node", n3.name)
 

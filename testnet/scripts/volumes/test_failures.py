@@ -100,7 +100,7 @@ def test_new_volume_needs_a_complete_view(cluster: Cluster) -> None:
     for host in cluster.hosts:
         host.cli("node", "cordon", host.name)
     start_service(cluster, "db", "-v", "ledger:/data", on_start=record("rows"))
-    eventually("n2 to know the job", lambda: len(n2.items("jobs")), 1)
+    eventually("n2 to know the job", lambda: len(n2.listed("jobs")), 1)
     for host in (n2, n3, n1):
         host.power_off()
     n2.boot()

@@ -32,7 +32,9 @@ def test_heal_drops_unhealthy_original(cluster: Cluster) -> None:
     _start_on_n2(cluster)
     with _replaced_on_n3(cluster) as replacement:
         n2.cli("exec", "web", "rm", "/www/ok")
-        eventually("the original to fail its check", lambda: _health(n2), ["unhealthy"])
+        eventually(
+            "the original to fail its check", lambda: _health(n2), ["unhealthy"], interval=0.1
+        )
     _expect_survivor(cluster, n3, replacement, loser=n2)
 
 
@@ -92,7 +94,7 @@ def _epochs(host: Host) -> list[int]:
 
 
 def _health(host: Host) -> list[str]:
-    tasks = [task for task in host.items("ps", "web") if task["node_name"] == host.name]
+    tasks = [task for task in host.listed("tasks", job="web") if task["node_name"] == host.name]
     return [task["health"]["state"] for task in tasks if task.get("health")]
 
 

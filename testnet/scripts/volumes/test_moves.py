@@ -135,7 +135,7 @@ def test_drain_moves_volumes(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
 
     def draining() -> list[str]:
-        return [node["name"] for node in n1.items("node", "ls") if node.get("draining")]
+        return [node["name"] for node in n1.listed("nodes") if node.get("draining")]
 
     create_volume(cluster, "ledger", n2)
     create_volume(cluster, "idle", n2)
@@ -181,7 +181,7 @@ def test_move_resumes_after_partition(cluster: Cluster) -> None:
         _start_slow_move(cluster)
         with partitioned(source):
             target.limit_download(None)
-            eventually("the source's reachability", source_is_reachable, False)
+            eventually("the source's reachability", source_is_reachable, False, interval=0.1)
             # The task stopped for the final pass, and must not wait for the target.
             expect_file(cluster, "rows", {"n2": "n2 n2", "n3": "n2"})
         _expect_moved(cluster, payload)

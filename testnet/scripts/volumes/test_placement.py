@@ -162,7 +162,7 @@ def test_update_waits_for_capacity_at_home(cluster: Cluster) -> None:
     n1.cli("update", "-d", "db", "--reserve-memory", "4g")
     eventually(
         "the update to wait",
-        lambda: [job["name"] for job in n1.items("jobs") if job.get("updating", {}).get("stuck")],
+        lambda: [job["name"] for job in n1.listed("jobs") if job.get("updating", {}).get("stuck")],
         ["db"],
     )
     expect_file(cluster, "rows", {"n3": "start"})

@@ -163,7 +163,7 @@ def test_live_updates(target):
 
     write("new", "added")
     written = time.monotonic()
-    eventually("the files", files, "LEVEL added new new")
+    eventually("the files", files, "LEVEL added new new", interval=0.4)
     assert time.monotonic() - written < UPDATE_SECONDS
     stays("variables and the subPath", fixed, "old old old first-start")
     kubectl.run("exec", name, "--", "kill", "1", check=False)

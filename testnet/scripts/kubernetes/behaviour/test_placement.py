@@ -33,7 +33,8 @@ def deployment(name, replicas, **spec):
 
 
 def ready_on(kubectl, app):
-    return nodes_of(list(filter(is_ready, kubectl.get("pods", "-l", f"app={app}")["items"])))
+    pods = kubectl.read("pods", f"?labelSelector=app%3D{app}")["items"]
+    return nodes_of(list(filter(is_ready, pods)))
 
 
 def test_affinity(target):
@@ -114,7 +115,7 @@ def test_disruption_budget(cluster, target):
         assert ready, "both pods were stopped at once"
         return ready
 
-    eventually("a drain within the budget", available, [first.name] * 2)
+    eventually("a drain within the budget", available, [first.name] * 2, interval=0.4)
 
 
 def test_budget_counts_missing_pods(target):
