@@ -62,6 +62,7 @@ mod removal;
 mod sandbox;
 mod seccomp;
 mod session;
+mod sha256;
 mod shipped;
 mod spare;
 mod storage;

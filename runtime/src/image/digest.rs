@@ -4,7 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+
+use crate::sha256::Sha256;
 
 /// What people are shown of one.
 const SHORT_DIGITS: usize = 12;
@@ -25,7 +26,7 @@ pub struct BadDigest {
 impl Digest {
     /// Of these bytes.
     pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
+        Self(Sha256::digest(bytes))
     }
 
     /// A sum that was computed elsewhere.

@@ -9,13 +9,13 @@ use std::io::{BufReader, Chain, Cursor, ErrorKind, Read};
 use std::time::Instant;
 
 use flate2::bufread::MultiGzDecoder;
-use sha2::{Digest as _, Sha256};
 
 use super::error::UnpackError;
 use super::header::BLOCK;
 use super::recipe::Recorder;
 use super::room::Room;
 use super::{Bounds, Digest};
+use crate::sha256::Sha256;
 
 /// Read from the source at once: few calls, and small beside any archive.
 const BUFFER_BYTES: usize = 128 * 1024;
@@ -250,7 +250,7 @@ impl<R: Read> Stream<R> {
         while self.read(&mut waste)? > 0 {
             self.check_time()?;
         }
-        Ok(self.hash.take().map(|hash| hash.finalize().into()))
+        Ok(self.hash.take().map(Sha256::finalize))
     }
 }
 

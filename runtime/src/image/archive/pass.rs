@@ -7,13 +7,13 @@
 use std::io::{self, Cursor, Read};
 
 use serde::de::IgnoredAny;
-use sha2::{Digest as _, Sha256};
 
 use super::budget::Share;
 use super::contents::{Item, Layer, named_digest, same};
 use super::{LoadOptions, bad_archive};
 use crate::image::documents::CONFIG_BYTES;
 use crate::image::{Digest, ImageError, Images, Progress, Stage, Watcher};
+use crate::sha256::Sha256;
 use crate::unpack::{Bounds, Entries, Found, UnpackError, begins_archive, printable};
 
 /// Most entries: six for each layer of fifty images with as many layers as there may be.
@@ -225,7 +225,7 @@ impl<'p, 'a, R: Read> Content<'p, 'a, R> {
         loop {
             let read = self.read(&mut piece).map_err(|error| self.failure(error))?;
             if read == 0 {
-                return Ok(Digest::new(sum.finalize().into()));
+                return Ok(Digest::new(sum.finalize()));
             }
             sum.update(piece.get(..read).unwrap_or_default());
             self.pass.tell()?;

@@ -8,11 +8,11 @@ use std::io::{self, Read as _, Write};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use super::watch::Watch;
 use crate::image::{Digest, ImageError, Images, LayerReader, Packing, Progress, Stage};
+use crate::sha256::Sha256;
 
 /// Bytes of one piece.
 const PIECE_BYTES: usize = 128 << 10;
@@ -132,7 +132,7 @@ impl Pieces {
 
     fn finish(mut self) -> io::Result<Packed> {
         self.send()?;
-        Ok(Packed { digest: Digest::new(self.sum.finalize().into()), bytes: self.bytes })
+        Ok(Packed { digest: Digest::new(self.sum.finalize()), bytes: self.bytes })
     }
 }
 

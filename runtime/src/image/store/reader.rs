@@ -9,12 +9,12 @@ use std::io::{self, Read};
 use std::os::fd::AsFd as _;
 
 use rustix::fs::{Mode, OFlags};
-use sha2::{Digest as _, Sha256};
 
 use super::super::{Digest, ImageError};
 use super::Images;
 use super::damage::{Place, is_damage, place_of};
 use super::hold::Grip;
+use crate::sha256::Sha256;
 use crate::unpack::{DIRECTORY, Replay, again};
 
 /// The uncompressed archive of a layer, byte by byte as it once was. The layer stays while
@@ -104,7 +104,7 @@ impl LayerReader {
         if self.at < self.replay.length() {
             return Ok(());
         }
-        let found = self.sum.take().map(|sum| Digest::new(sum.finalize().into()));
+        let found = self.sum.take().map(|sum| Digest::new(sum.finalize()));
         if found == Some(self.layer) {
             return Ok(());
         }

@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use sha2::{Digest as _, Sha256};
-
 use super::super::{Digest, ImageError, Stage, Watcher};
 use super::disk::{self, INFO};
 use super::hold::Grip;
 use super::record::{self, LayerRecord};
 use super::taken::{Taken, progress};
 use super::{Images, Inner};
+use crate::sha256::Sha256;
 use crate::unpack::part::Part;
 use crate::unpack::{self, Bounds, Form, Options, UnpackError, again, unpack_layer};
 
@@ -287,7 +286,7 @@ fn compare(part: BorrowedFd, wanted: [u8; 32]) -> Result<(), UnpackError> {
         loop {
             let read = replay.read(&mut piece)?;
             if read == 0 {
-                return Ok(<[u8; 32]>::from(hash.finalize()) == wanted);
+                return Ok(hash.finalize() == wanted);
             }
             hash.update(piece.get(..read).unwrap_or_default());
         }

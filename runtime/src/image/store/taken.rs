@@ -4,10 +4,9 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sha2::{Digest as _, Sha256};
-
 use super::super::{Digest, ImageError, Progress, Stage, Watcher};
 use super::disk::Disk;
+use crate::sha256::Sha256;
 use crate::unpack::UnpackError;
 
 /// Bytes between two words to the watcher: often enough for a bar on a thin link.
@@ -46,7 +45,7 @@ impl<'a> Taken<'a> {
 
     /// The sum of what was read so far.
     pub(super) fn sum(&self) -> [u8; 32] {
-        self.hash.clone().finalize().into()
+        self.hash.clone().finalize()
     }
 
     /// Whether the whole source, whose rest is read for it, sums up to this. One that fails says
@@ -79,7 +78,7 @@ impl<'a> Taken<'a> {
 
     /// The sum of all that was read, and how much that was.
     pub(super) fn finish(self) -> (Digest, u64) {
-        (Digest::new(self.hash.finalize().into()), self.bytes)
+        (Digest::new(self.hash.finalize()), self.bytes)
     }
 }
 

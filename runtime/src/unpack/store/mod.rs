@@ -31,10 +31,10 @@ use std::time::Instant;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
-use sha2::{Digest as _, Sha256};
 
 use super::walk::DIRECTORY;
 use super::{Bounds, Digest, Form, Options, Owners, UnpackError, Unpacked, remove_tree, unpack};
+use crate::sha256::Sha256;
 use known::{Known, Source};
 use part::Part;
 
@@ -321,7 +321,7 @@ impl Store {
         let failed = |source| StoreError::Unpack { path: tar.to_owned(), source };
         let mut sum = Summing { file: &mut file, hash: Sha256::new(), until: bounds.until };
         sum.finish().map_err(unread)?;
-        let id = ContentId(sum.hash.finalize().into());
+        let id = ContentId(sum.hash.finalize());
         if let Some(kept) = self.keep(&mut self.0.lock(), id, Way::Summed) {
             return Ok(kept);
         }
@@ -343,7 +343,7 @@ impl Store {
         let mut sum = Summing { file: &mut file, hash: Sha256::new(), until: bounds.until };
         let done = unpack(&mut sum, part.dir(), &options).map_err(failed)?;
         sum.finish().map_err(unread)?;
-        let id = ContentId(sum.hash.finalize().into());
+        let id = ContentId(sum.hash.finalize());
         let mut state = self.0.lock();
         let way = match part.rename(&id.to_string()) {
             Ok(()) => Way::Unpacked(Box::new(done)),
