@@ -104,6 +104,11 @@ class Cluster:
     def reset(self) -> None:
         """Recover, and remove all workloads and volumes. Images, secrets and networks stay."""
         self.recover()
+        # An agent takes some seconds to notice that its disk is no longer full.
+        wait_until(
+            "all nodes to accept work",
+            lambda: not any(node.get("declines") for node in self.first.listed("nodes")),
+        )
         if LISTEN in self.first.flags:
             kubectl = replace(self.kubectl(), namespace="")
             if kinds := kubectl.kinds_in_use(*WORKLOADS, "persistentvolumeclaims"):

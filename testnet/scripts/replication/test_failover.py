@@ -11,6 +11,8 @@ from ..common.images import busybox_layer
 from ..hardware import disk_filled
 from ..volumes.steps import (
     BUSYBOX,
+    RUN,
+    daemon,
     eventually,
     expect_error,
     expect_running,
@@ -162,12 +164,15 @@ def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
         roles.primary.cli("rm", "other")
     with disk_filled(roles.primary, free={"program": 12, "image": 24}[needs_space] * MIB):
         if needs_space == "program":
-            task = {"on_start": "sleep 1; [ $(stat -fc %a /) -gt 8000 ]"}
+            script = "sleep 1; [ $(stat -fc %a /) -gt 8000 ]"
+            command = [BUSYBOX, *daemon(on_start=script)]
         else:
-            task = {"image": "large:1"}
             layer = busybox_layer("yes | head -c 30M >large")
-            roles.replica.cli("image", "import", layer, task["image"])
-        start_service(cluster, service.name, "-v", "data:/data", through=roles.replica, **task)
+            roles.replica.cli("image", "import", layer, "large:1")
+            command = ["large:1", *daemon()]
+        flags = ["-d", "--name", service.name, "--replicas=1", "-v", "data:/data"]
+        # It may report the first failed start.
+        roles.replica.cli(*RUN, *flags, *command, check=False)
         service.expect_on(roles.replica)
 
 

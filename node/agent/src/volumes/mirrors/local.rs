@@ -17,7 +17,7 @@ use starling_core::Core;
 use starling_core::ledger::AllocationId;
 use starling_core::view::mirror_views::MirrorPlacement;
 
-use super::full_disk::{TaskHealth, is_too_full};
+use super::full_disk::{FullDisk, Role, TaskHealth, Usage};
 use crate::agent::Agent;
 use crate::host::launch::naming;
 use crate::host::usage::Space;
@@ -108,7 +108,7 @@ pub(super) struct Local {
     /// When each node was first and last seen not to work.
     faults: BTreeMap<NodeId, (Instant, Instant)>,
     goal: Option<(Term, Goal)>,
-    is_too_full: bool,
+    full_disk: FullDisk,
     write_back: super::write_back::WriteBack,
 }
 
@@ -240,10 +240,14 @@ impl Local {
                 voters,
                 min_copies: replication.min_copies,
             }));
-        // A handover first stops the tasks, which must not cancel it.
-        self.is_too_full = (self.is_too_full && successor.is_some())
-            || is_too_full(&facts.health, || Space::under(agent.runtime.directory()));
-        self.note_faults(placement, &report, self.failure.is_none() && !self.is_too_full);
+        let role = match report.primary {
+            None => Role::Unknown,
+            Some(node) if node != me => Role::Replica,
+            Some(_) => successor.map_or(Role::Primary, |_| Role::HandingOver),
+        };
+        let usage = Usage::of(Space::under(agent.runtime.directory()));
+        let is_too_full = self.full_disk.blocks_tasks(role, usage, &facts.health);
+        self.note_faults(placement, &report, self.failure.is_none() && !is_too_full);
         let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
         has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
     }
@@ -289,13 +293,11 @@ impl Local {
         let name = gossip_core::spec::reference(&facts.mirror.namespace, &facts.mirror.name);
         if !status.may_serve {
             let cause = if status.is_in_sync {
-                "it is waiting for the volume's other nodes"
+                "it is waiting for the volume's other nodes; if no other copy is left"
             } else {
-                "its copy is damaged, or was restored or replaced"
+                "its copy is damaged, or was restored or replaced; if no other copy takes over"
             };
-            return Some(format!(
-                "{cause}; if no other copy is left, see `starling volume promote {name}`"
-            ));
+            return Some(format!("{cause}, see `starling volume promote {name}`"));
         }
         if !report.is_mounted && report.in_sync.len() < facts.mirror.replication.min_copies.into() {
             return Some(format!(
