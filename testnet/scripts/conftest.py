@@ -12,15 +12,22 @@ import pytest
 from .cluster import ALL_CLIENTS, Cluster, Setup, SharedCluster
 from .common import Failure
 from .common.checks import executable
+from .gate.clients import ClientStarts
+from .gate.shards import SHARDS, shard_of
 
 CLUSTER = pytest.StashKey[Cluster]()
 PASSED = pytest.StashKey[bool]()
+STARTS = pytest.StashKey[ClientStarts]()
 SHARED = pytest.StashKey[SharedCluster]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--starling", type=executable, metavar="BINARY", help="the binary to test")
     parser.addoption("--seed", type=int, default=1, help="seeds the tests that generate input")
+    parser.addoption("--size", type=int, default=1, help="multiplies the length of those tests")
+    parser.addoption(
+        "--shard", type=int, choices=SHARDS, help="leave out the other shards of the breadth tests"
+    )
     parser.addoption(
         "--select",
         action="append",
@@ -31,9 +38,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    # SIGTERM unwinds like Ctrl-C, so that fixtures clean up.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # These unwind like Ctrl-C, so that fixtures clean up.
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
     os.umask(0o022)
+    if config.getoption("size") < 1:
+        raise pytest.UsageError("--size must be positive")
+    config.stash[STARTS] = ClientStarts()
     storage = config.rootpath.parent / "target/hypothesis"
     os.environ.setdefault("HYPOTHESIS_STORAGE_DIRECTORY", str(storage))
 
@@ -58,6 +69,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             names = ", ".join(map(_name, items))
             raise pytest.UsageError(f"no test matches {word!r}; choose from {names}")
     selected = [item for item in items if any(_selects(word, item) for word in words or [""])]
+    if shard := config.getoption("shard"):
+        selected = [item for item in selected if shard_of(item) in (None, shard)]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = selected
 
@@ -86,6 +99,7 @@ def pytest_runtest_teardown(
         reused = same_suite and "cluster" in getattr(nextitem, "fixturenames", ())
         if not reused and SHARED in item.config.stash:
             item.config.stash[SHARED].close()
+        item.user_properties.append(("client_starts", item.config.stash[STARTS].take()))
 
 
 @pytest.fixture(scope="session")
@@ -102,6 +116,17 @@ def _shared(pytestconfig: pytest.Config, starling: Path) -> Iterator[SharedClust
     with closing(SharedCluster(starling)) as shared:
         pytestconfig.stash[SHARED] = shared
         yield shared
+
+
+@pytest.fixture
+def seed(pytestconfig: pytest.Config) -> int:
+    return int(pytestconfig.getoption("seed"))
+
+
+@pytest.fixture
+def size(pytestconfig: pytest.Config) -> int:
+    """A randomised test multiplies its number of steps by this. It is 1 in the gate."""
+    return int(pytestconfig.getoption("size"))
 
 
 @pytest.fixture

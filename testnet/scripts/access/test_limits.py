@@ -61,8 +61,6 @@ ENDPOINTS = {
     "marathon": Endpoint("marathon", "/v2/apps", ORDINARY),
     "docker": Endpoint("docker", "/containers/create", ORDINARY),
 }
-# `https-apply` sends the same bodies.
-SLOW_ROWS = [("socket-diff", "over"), ("socket-diff", "under")]
 
 
 def executor_relay(lab: Lab) -> str:
@@ -140,13 +138,8 @@ def peak_mib(process: Path) -> int:
     return (int(kib["VmHWM"]) - int(kib["RssFile"])) >> 10
 
 
-@pytest.mark.parametrize(
-    ("name", "shape"),
-    [
-        pytest.param(*row, marks=[pytest.mark.slow] if row in SLOW_ROWS else [])
-        for row in product(ENDPOINTS, [*SHAPES, "chunked"])
-    ],
-)
+@pytest.mark.breadth
+@pytest.mark.parametrize(("name", "shape"), list(product(ENDPOINTS, [*SHAPES, "chunked"])))
 def test_concurrent_bodies(lab: Lab, name: str, shape: str) -> None:
     endpoint = ENDPOINTS[name]
     client = Client(lab, endpoint)
@@ -159,14 +152,13 @@ def test_concurrent_bodies(lab: Lab, name: str, shape: str) -> None:
     expect("statuses", statuses, {413 if shape == "over" else client.normal_status()})
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize(
     "size",
-    [APPLY.size, pytest.param(256 << 10, marks=pytest.mark.slow)],
+    [APPLY.size, 256 << 10],
     ids=["largest", "small"],
 )
-@pytest.mark.parametrize(
-    "syntax", ["toml", "json", "yaml-flow", pytest.param("yaml-block", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("syntax", ["toml", "json", "yaml-flow", "yaml-block"])
 def test_wide_file(lab: Lab, syntax: str, size: int) -> None:
     """A small file is within the value limit, but costs far more memory than its size suggests."""
     client = Client(lab, replace(ENDPOINTS["https-apply"], listener="socket"))
@@ -174,6 +166,7 @@ def test_wide_file(lab: Lab, syntax: str, size: int) -> None:
     assert statuses and statuses <= {400, 413, 422}
 
 
+@pytest.mark.breadth
 def test_largest_valid_launches(lab: Lab) -> None:
     """Each task becomes a job before its node finds that the offer is too small for it."""
     framework = Raw(lab, lab.first, lab.team)
@@ -186,6 +179,7 @@ def test_largest_valid_launches(lab: Lab) -> None:
     expect("statuses", Client(lab, ENDPOINTS["mesos"]).post_concurrently(body, headers), {202})
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("name", EXPANDING)
 def test_request_that_expands(lab: Lab, name: str) -> None:
     client = Client(lab, ENDPOINTS["socket-diff"])
@@ -216,6 +210,7 @@ def test_refusal_comes_before_the_body(lab: Lab, name: str) -> None:
         reply.expect("a request whose body is not sent", status)
 
 
+@pytest.mark.breadth
 def test_route_limits_the_connections_of_one_client(lab: Lab) -> None:
     open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files[1], open_files[1]))
@@ -241,7 +236,7 @@ def test_route_limits_the_connections_of_one_client(lab: Lab) -> None:
     wait_until("the limit to be released", lambda: status(lab.cleanup, GATEWAY) == 200, TIMEOUT)
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 @pytest.mark.parametrize("syntax", ["toml", "json", "yaml-flow"])
 def test_file_of_numbers_just_under_the_value_limit(lab: Lab, syntax: str) -> None:
     start, _, end = FILES[syntax]

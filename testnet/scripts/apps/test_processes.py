@@ -37,7 +37,7 @@ git format-patch -1 --stdout
 """
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 def test_python(agent: Agent, work: Path) -> None:
     (work / "main.py").write_text(PYTHON_PROGRAM)
     (work / "shapes.py").write_text("def square(x): return x * x\n")
@@ -46,7 +46,7 @@ def test_python(agent: Agent, work: Path) -> None:
     expect("output", output, json.dumps({"squares": [0, 1, 4, 9], "root": False}))
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 def test_git(agent: Agent, work: Path) -> None:
     def local(*args: str, stdin: str = "") -> None:
         identity = ["-c", "user.name=Test", "-c", "user.email=test@example.test"]

@@ -2,10 +2,14 @@
 
 import json
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
 from .shop import REPLICAS, copy_shop, list_orders, shop_images, use_shop
 from .steps import eventually, job_names, names_of, new_project
+
+pytestmark = pytest.mark.breadth
 
 
 def test_shop(cluster: Cluster) -> None:

@@ -54,6 +54,7 @@ def test_move_home(cluster: Cluster) -> None:
     expect("changes from the old home", old.up(), [])
 
 
+@pytest.mark.breadth
 def test_deploy_spreads(cluster: Cluster) -> None:
     project = new_project(cluster, "spread")
     deploys = {
@@ -114,6 +115,7 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     eventually("runs after up", lambda: project.sh("once", "cat /data/runs"), "run\nrun")
 
 
+@pytest.mark.breadth
 def test_sixty_idle_services_fit_on_two_cores(cluster: Cluster) -> None:
     project = new_project(cluster, "sixty")
     kinds = [

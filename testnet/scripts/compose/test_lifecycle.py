@@ -13,6 +13,7 @@ from .steps import eventually, http_get, job_names, new_project, server, service
 PROMPT_SECONDS = 15
 
 
+@pytest.mark.breadth
 def test_stop_start_kill_and_remove(cluster: Cluster) -> None:
     project = new_project(cluster, "daily")
     script = "trap 'echo reload' HUP; while :; do sleep 1d & wait || :; done"
@@ -51,6 +52,7 @@ def test_stop_start_kill_and_remove(cluster: Cluster) -> None:
     expect("jobs after down with an orphan", job_names(cluster), [])
 
 
+@pytest.mark.breadth
 def test_timeout_overrides_the_grace_period(cluster: Cluster) -> None:
     project = new_project(cluster, "stubborn")
     deaf = {"command": ["sleep", "1d"], "stop_signal": "SIGCONT", "stop_grace_period": "40s"}
@@ -64,6 +66,7 @@ def test_timeout_overrides_the_grace_period(cluster: Cluster) -> None:
         assert old and old.isdisjoint(cluster.first.processes("sleep", "1d")), command
 
 
+@pytest.mark.breadth
 def test_cp_port_logs_and_run(cluster: Cluster) -> None:
     n1 = cluster.first
     project = new_project(cluster, "handy")
@@ -119,6 +122,7 @@ def test_writable_layer(cluster: Cluster, image: str) -> None:
             expect(f"restart: {name} after {commands}", found, expected)
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("restart", ["no", "always"])
 def test_up_fails_at_once(cluster: Cluster, restart: str) -> None:
     project = new_project(cluster, f"prompt-{restart}")
@@ -143,6 +147,7 @@ def test_up_fails_at_once(cluster: Cluster, restart: str) -> None:
                 project.compose("down")
 
 
+@pytest.mark.breadth
 def test_name_conflicts(cluster: Cluster) -> None:
     wiki, trial = new_project(cluster, "wiki"), new_project(cluster, "wiki-test")
     wiki.define({"test-db": service(restart="always")})
@@ -158,6 +163,7 @@ def test_name_conflicts(cluster: Cluster) -> None:
     expect("the start time", wiki.start_times("test-db"), started)
 
 
+@pytest.mark.breadth
 def test_long_names(cluster: Cluster) -> None:
     project = new_project(cluster, "p" * 60)
     one, two = (f"{'s' * 40}-{end}" for end in ("one", "two"))

@@ -7,6 +7,8 @@ from ..common import expect, run
 from ..common.hosts import GATEWAY
 from .steps import CLIENTS, eventually, http_get, new_project, server, service
 
+pytestmark = pytest.mark.breadth
+
 
 @pytest.mark.parametrize("restart", ["no", "always"])
 def test_port_keeps_the_client_address(cluster: Cluster, restart: str) -> None:

@@ -1,6 +1,10 @@
 """A project's failed and crashing services are problems, and its stopped ones are not."""
 
+import pytest
+
 from .steps import eventually, new_project, service
+
+pytestmark = pytest.mark.breadth
 
 
 def test_failed_service_is_listed_until_it_is_stopped(cluster):

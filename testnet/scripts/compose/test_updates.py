@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect, run, succeeds
 from ..common.hosts import GATEWAY
@@ -15,6 +17,8 @@ from .steps import (
     new_project,
     service,
 )
+
+pytestmark = pytest.mark.breadth
 
 FAST = {"interval": "100ms", "retries": 2}
 

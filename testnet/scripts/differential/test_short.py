@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from .rounds import Options, run_rounds
 
+pytestmark = pytest.mark.breadth
 
-def test_starling_agrees_with_docker(starling: Path, pytestconfig) -> None:
-    assert run_rounds(starling, Options(seed=pytestconfig.getoption("seed"), steps=12)) == 0
+
+def test_starling_agrees_with_docker(starling: Path, seed, size) -> None:
+    assert run_rounds(starling, Options(seed=seed, steps=12 * size)) == 0

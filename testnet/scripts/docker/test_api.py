@@ -4,10 +4,14 @@ import json
 import stat
 from urllib.parse import quote
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
 from .client import Client
 from .steps import BUSYBOX, clients
+
+pytestmark = pytest.mark.breadth
 
 UNSUPPORTED = [
     ("GET", "/containers/idle/export"),

@@ -2,10 +2,14 @@
 
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
 from ..volumes.steps import eventually
 from .steps import BUSYBOX, cgroup_value, clients, daemon, fetch, page, state, web_server
+
+pytestmark = pytest.mark.breadth
 
 
 def test_connect_while_running(cluster: Cluster) -> None:

@@ -2,12 +2,16 @@
 
 from collections import Counter
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import Failure, expect
 from ..compose.shop import REPLICAS, copy_shop, list_orders, shop_images, use_shop
 from ..volumes.steps import eventually
 from .client import Client
 from .steps import clients
+
+pytestmark = pytest.mark.breadth
 
 SLOW = 300
 

@@ -6,6 +6,8 @@ import os
 import time
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect, run
 from ..volumes.steps import eventually
@@ -28,6 +30,7 @@ def test_run_returns_output_and_exit_code(cluster: Cluster) -> None:
     eventually("containers after failed starts", partial(client.rows, "ps", "-a"), [])
 
 
+@pytest.mark.breadth
 def test_run_reads_a_pipe(cluster: Cluster) -> None:
     text = os.urandom(1 << 19).hex()
     digest = hashlib.sha256(text.encode()).hexdigest()
@@ -38,6 +41,7 @@ def test_run_reads_a_pipe(cluster: Cluster) -> None:
     expect("bytes of an empty pipe", first.output(*run_piped, "wc", "-c"), "0")
 
 
+@pytest.mark.breadth
 def test_run_on_a_terminal(cluster: Cluster) -> None:
     first, second, _ = clients(cluster)
     with first.session("run", "-it", "--name", "shell", BUSYBOX, "sh") as session:
@@ -58,6 +62,7 @@ def test_run_on_a_terminal(cluster: Cluster) -> None:
         expect("exit code after Ctrl-C", session.exit_code(), 9)
 
 
+@pytest.mark.breadth
 def test_run_applies_options(cluster: Cluster) -> None:
     options = ["-e", "A=b c", "-w", "/etc", "-u", "1000:50", "--hostname", "box", "--read-only"]
     options += ["--tmpfs", "/scratch", "--ulimit", "nofile=99", "--add-host", "far:192.0.2.77"]
@@ -103,6 +108,7 @@ def test_lifecycle(cluster: Cluster) -> None:
     expect("inspecting it after rm", second.exit_code("inspect", identifier), 1)
 
 
+@pytest.mark.breadth
 def test_restart_policies(cluster: Cluster) -> None:
     first, second, _ = clients(cluster)
     failing = [BUSYBOX, "sh", "-c", "echo run; sleep 0.3; exit 3"]
@@ -115,6 +121,7 @@ def test_restart_policies(cluster: Cluster) -> None:
     expect("state after stop", state(second, "always")[0], "exited")
 
 
+@pytest.mark.breadth
 def test_logs_and_exec(cluster: Cluster) -> None:
     command = daemon("seq 3; echo err >&2; until [ -e /go ]; do sleep 0.1; done; echo late")
     clients(cluster)[0].cli("run", "-d", "--name", "talker", BUSYBOX, *command)
@@ -148,6 +155,7 @@ def test_logs_and_exec(cluster: Cluster) -> None:
     expect("the last line", (stamp[:2], stamp[-1], text), ("20", "Z", "late"))
 
 
+@pytest.mark.breadth
 def test_copy_files(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     tree = cluster.write("tree", {"a": "one", "deep/b": os.urandom(1 << 20).hex()})
@@ -165,6 +173,7 @@ def test_copy_files(cluster: Cluster) -> None:
     expect("a missing file", third.exit_code("cp", "files:/nosuch", copy), 1)
 
 
+@pytest.mark.breadth
 def test_stats_and_top(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     command = daemon("head -c 20000000 /dev/zero >/dev/shm/file; yes >/dev/null & :")
@@ -177,6 +186,7 @@ def test_stats_and_top(cluster: Cluster) -> None:
     expect(f"memory use of {row}", 19 < float(row["MemPerc"].rstrip("%")) < 40, True)
 
 
+@pytest.mark.breadth
 def test_events(cluster: Cluster) -> None:
     first, _, third = clients(cluster)
     filters = ["--filter", "type=container", "--filter", "label=watched"]
@@ -221,6 +231,7 @@ def test_networks_ports_and_volumes(cluster: Cluster) -> None:
     third.cli("network", "rm", "inner")
 
 
+@pytest.mark.breadth
 def test_native_jobs_are_containers(cluster: Cluster) -> None:
     command = daemon("echo $STARLING_NODE")
     cluster.hosts[0].cli("run", "-d", "--name", "native", "--global", BUSYBOX, *command)

@@ -3,10 +3,14 @@
 import json
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
 from ..volumes.steps import eventually
 from .steps import BUSYBOX, clients, daemon, state
+
+pytestmark = pytest.mark.breadth
 
 
 def test_copy_without_running(cluster: Cluster) -> None:

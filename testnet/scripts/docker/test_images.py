@@ -82,6 +82,7 @@ def test_classic_build(cluster: Cluster) -> None:
     expect("image of the failed build", first.rows("images", "built:2"), [])
 
 
+@pytest.mark.breadth
 def test_build_options(cluster: Cluster) -> None:
     first, second, _ = clients(cluster)
     dockerfile = f"FROM {BUSYBOX}\nCOPY . /in\nRUN grep far /etc/hosts >/in/hosts\n"
@@ -117,6 +118,7 @@ def buildkit_mirror(cluster: Cluster) -> Iterator[None]:
     config.unlink()
 
 
+@pytest.mark.breadth
 @pytest.mark.usefixtures("buildkit_mirror")
 def test_build_with_buildx_installed(cluster: Cluster) -> None:
     home = cluster.scratch / "buildx-home"
@@ -134,6 +136,7 @@ def test_build_with_buildx_installed(cluster: Cluster) -> None:
     expect("output", client.output("run", "--rm", "hinted"), "built")
 
 
+@pytest.mark.breadth
 def test_build_with_crun_installed(cluster: Cluster) -> None:
     """Buildah prefers crun, which refuses a host that has controllers in both cgroup versions."""
     host, client = cluster.first, cluster.docker()

@@ -4,10 +4,14 @@ import json
 import os
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect, run
 from ..volumes.steps import eventually
 from .steps import BUSYBOX, cgroup_value, daemon, fetch, mounted, page, web_server
+
+pytestmark = pytest.mark.breadth
 
 
 def test_recreate_from_inspect(cluster: Cluster) -> None:

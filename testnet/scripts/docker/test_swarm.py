@@ -3,6 +3,8 @@
 import json
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect
 from ..volumes.steps import eventually
@@ -18,6 +20,7 @@ def task_nodes(client: Client, service: str) -> list[str]:
     return sorted(it["Node"] for it in tasks if it["CurrentState"].startswith("Running"))
 
 
+@pytest.mark.breadth
 def test_nodes(cluster: Cluster) -> None:
     names = [host.name for host in cluster.hosts]
     for host, client in zip(cluster.hosts, clients(cluster), strict=True):
@@ -41,6 +44,7 @@ def test_nodes(cluster: Cluster) -> None:
     eventually("the tasks after the drain", partial(task_nodes, first, "each"), names)
 
 
+@pytest.mark.breadth
 def test_services(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     options = ["--name", "web", "--replicas", "2", "-p", "8082:80", "-e", "WORD=old"]
@@ -69,6 +73,7 @@ def test_services(cluster: Cluster) -> None:
     eventually("the removal", partial(first.rows, "service", "ls"), [])
 
 
+@pytest.mark.breadth
 def test_secrets_and_configs(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     first.cli("secret", "create", "--label", "a=b", "token", "-", stdin="hunter2 ")
@@ -127,6 +132,7 @@ def test_stacks(cluster: Cluster) -> None:
         eventually(f"no {kind} of the stack", left, [])
 
 
+@pytest.mark.breadth
 def test_jobs(cluster: Cluster) -> None:
     client = clients(cluster)[0]
     mode = ["--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]

@@ -7,6 +7,8 @@ from contextlib import closing
 from typing import Any
 from urllib.parse import urlencode
 
+import pytest
+
 from ..common import wait_until
 from .framework import Raw
 from .mesos import CPUS, Mesos, Node
@@ -50,6 +52,7 @@ def wait_for_tasks(framework: Raw, node: Node, *states: str) -> None:
     wait_until(f"{node.name} to list {states}", listed, TIMEOUT, 0.05)
 
 
+@pytest.mark.breadth
 def test_master_state(mesos: Mesos) -> None:
     gateway, node, reader = mesos.nodes
     labels = [{"key": "tier", "value": "web"}]
@@ -144,6 +147,7 @@ def test_usage_reservations_and_their_visibility(mesos: Mesos) -> None:
         request(node.mesos, "GET", path).expect(path, 200)
 
 
+@pytest.mark.breadth
 def test_quota_and_maintenance(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     node.cli("quota", "set", "limited", "--cpus", "1.5")
@@ -161,6 +165,7 @@ def test_quota_and_maintenance(mesos: Mesos) -> None:
     assert only(mesos.get(node, "/slaves")["slaves"], deactivated=True)["id"] == node.id
 
 
+@pytest.mark.breadth
 def test_download_from_the_latest_run(mesos: Mesos) -> None:
     reader, node = mesos.nodes[:2]
     framework = Raw(mesos, node)

@@ -1,5 +1,7 @@
 """Allocation: filters, rescinded offers, quotas, drains and reservations."""
 
+import pytest
+
 from ..common import expect, wait_until
 from .framework import Raw
 from .mesos import CPUS, IMAGE, Mesos
@@ -32,6 +34,7 @@ def expect_no_offers(framework: Raw) -> None:
     expect("rescinded offers", framework.rescinded(), set())
 
 
+@pytest.mark.breadth
 def test_filters_and_revive(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[0])
     # Some clients send the largest 32-bit number to mean "forever".
@@ -45,6 +48,7 @@ def test_filters_and_revive(mesos: Mesos) -> None:
         framework.whole_offer(node)
 
 
+@pytest.mark.breadth
 def test_freed_resources_beat_a_filter(mesos: Mesos) -> None:
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[1]
     offer = framework.whole_offer(node)
@@ -58,6 +62,7 @@ def test_freed_resources_beat_a_filter(mesos: Mesos) -> None:
     expect("ports", ports(framework.whole_offer(node)), ports(offer))
 
 
+@pytest.mark.breadth
 def test_suppress(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[1])
     offers = [framework.whole_offer(node) for node in mesos.nodes]
@@ -70,6 +75,7 @@ def test_suppress(mesos: Mesos) -> None:
         framework.whole_offer(node)
 
 
+@pytest.mark.breadth
 def test_rescind_for_a_native_job(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[0])
     offers = {node.name: framework.whole_offer(node) for node in mesos.nodes}
@@ -81,6 +87,7 @@ def test_rescind_for_a_native_job(mesos: Mesos) -> None:
     expect("source", status["source"], "SOURCE_MASTER")
 
 
+@pytest.mark.breadth
 def test_rescind_for_another_framework(mesos: Mesos) -> None:
     hoarder, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[2]
     offer = hoarder.whole_offer(node)
@@ -91,6 +98,7 @@ def test_rescind_for_another_framework(mesos: Mesos) -> None:
     hoarder.inbox.wait("periodic heartbeats", lambda: len(hoarder.inbox.all("HEARTBEAT")) > 1)
 
 
+@pytest.mark.breadth
 def test_offer_is_used_once(mesos: Mesos) -> None:
     node = mesos.nodes[1]
     framework = Raw(mesos, mesos.nodes[0], capabilities=capabilities("PARTITION_AWARE"))
@@ -106,6 +114,7 @@ def test_offer_is_used_once(mesos: Mesos) -> None:
     other.status("foreign", "TASK_LOST", reason="REASON_INVALID_OFFERS")
 
 
+@pytest.mark.breadth
 def test_accept_with_offers_of_several_nodes(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[0])
     offers = {node.name: framework.whole_offer(node) for node in mesos.nodes}
@@ -142,6 +151,7 @@ def test_quota(mesos: Mesos) -> None:
     framework.status("next", "TASK_FINISHED")
 
 
+@pytest.mark.breadth
 def test_drain(mesos: Mesos) -> None:
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[1]
     framework.launch(node, task("t"))
@@ -159,6 +169,7 @@ def test_drain(mesos: Mesos) -> None:
     expect("rescheduled tasks", mesos.tasks(f"mesos.framework={framework.id}"), [])
 
 
+@pytest.mark.breadth
 def test_gpus(mesos: Mesos) -> None:
     node = mesos.nodes[2]
     unaware = Raw(mesos, node)
@@ -174,6 +185,7 @@ def test_gpus(mesos: Mesos) -> None:
     expect("GPUs left", amount(framework.offer(node), "gpus"), 0)
 
 
+@pytest.mark.breadth
 def test_weights(mesos: Mesos) -> None:
     first, second, third = mesos.nodes
     mesos.cli("framework", "weight", "gold", "3")

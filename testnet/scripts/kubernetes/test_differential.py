@@ -244,12 +244,13 @@ def check(cluster, seed, count):
             pytest.fail(report, pytrace=False)
 
 
+@pytest.mark.breadth
 @pytest.mark.destroys_cluster
-def test_short(cluster, pytestconfig):
-    check(cluster, pytestconfig.getoption("seed"), 300)
+def test_short(cluster, seed, size):
+    check(cluster, seed, 300 * size)
 
 
 @pytest.mark.destroys_cluster
 @pytest.mark.on_request("differential.long")
-def test_long(cluster, pytestconfig):
-    check(cluster, pytestconfig.getoption("seed"), 2000)
+def test_long(cluster, seed, size):
+    check(cluster, seed, 2000 * size)

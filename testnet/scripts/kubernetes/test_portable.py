@@ -34,6 +34,7 @@ def server(request):
     return request.param
 
 
+@pytest.mark.breadth
 def test_objects(target: Target) -> None:
     """Needs no node."""
     kubectl = target.kubectl
@@ -120,6 +121,7 @@ def test_web_example(target: Target) -> None:
     eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
 
 
+@pytest.mark.breadth
 def test_rollout(target: Target) -> None:
     kubectl = target.kubectl
 
@@ -155,6 +157,7 @@ def test_rollout(target: Target) -> None:
     settle(1, "2")
 
 
+@pytest.mark.breadth
 def test_jobs(target: Target) -> None:
     kubectl = target.kubectl
     good = template("good", "echo done", restartPolicy="Never")
@@ -177,6 +180,7 @@ def test_jobs(target: Target) -> None:
     eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
 
 
+@pytest.mark.breadth
 def test_environment(target: Target) -> None:
     kubectl = target.kubectl
     kubectl.apply(
@@ -218,6 +222,7 @@ def test_environment(target: Target) -> None:
     expect("output", words, [*variables, "ak", "show", "1000", "/tmp", str(48 << 20)])
 
 
+@pytest.mark.breadth
 def test_init_containers(target: Target) -> None:
     kubectl = target.kubectl
     mount = {"volumeMounts": [{"name": "work", "mountPath": "/work"}]}
@@ -238,6 +243,7 @@ def test_init_containers(target: Target) -> None:
     )
 
 
+@pytest.mark.breadth
 def test_probes(target: Target) -> None:
     kubectl = target.kubectl
     failing = {"exec": {"command": ["false"]}, "periodSeconds": 1, "failureThreshold": 1}
@@ -256,6 +262,7 @@ def test_probes(target: Target) -> None:
     expect("restarts for a readiness probe", restarts("unready"), 0)
 
 
+@pytest.mark.breadth
 def test_logs(target: Target) -> None:
     kubectl = target.kubectl
     talker = pod("talker", "echo one; sleep 3; echo two >&2; sleep 0.2; echo three")
@@ -267,6 +274,7 @@ def test_logs(target: Target) -> None:
     expect("log of the second container", kubectl("logs", "talker", "-c", "other"), "other\n")
 
 
+@pytest.mark.breadth
 def test_graceful_deletion(target: Target) -> None:
     kubectl = target.kubectl
     kubectl.apply(pod("slow", "trap 'sleep 1; echo bye; exit' TERM; echo up; sleep 1d & wait"))

@@ -29,6 +29,7 @@ from .kubectl import (
 from .target import Target
 
 
+@pytest.mark.breadth
 def test_previous_log(target: Target) -> None:
     kubectl = target.kubectl
     script = f"test -e /tmp/once && {{ echo second; {IDLE}; }}; touch /tmp/once; echo first; exit 1"
@@ -39,6 +40,7 @@ def test_previous_log(target: Target) -> None:
     expect("previous log", kubectl("logs", "--previous", "again"), "first\n")
 
 
+@pytest.mark.breadth
 def test_cron_job(target: Target) -> None:
     kubectl = target.kubectl
     job = {"spec": {"template": template("tick", "echo tick", restartPolicy="Never")}}
@@ -57,6 +59,7 @@ def test_cron_job(target: Target) -> None:
     expect("has run", "lastScheduleTime" in kubectl.get("cronjob", "tick")["status"], True)
 
 
+@pytest.mark.breadth
 def test_daemon_set(target: Target) -> None:
     kubectl = target.kubectl
     names = [host.name for host in target.hosts]
@@ -75,6 +78,7 @@ def test_daemon_set(target: Target) -> None:
     expect("ready pods", [it["READY"] for it in kubectl.table("ds")], ["3"])
 
 
+@pytest.mark.breadth
 def test_node_selectors(target: Target) -> None:
     kubectl, (first, _, last) = target.kubectl, target.hosts
     kubectl.apply(
@@ -112,6 +116,7 @@ def test_volume_claim(target: Target) -> None:
     eventually("the volume to be removed", native, [])
 
 
+@pytest.mark.breadth
 def test_services(target: Target) -> None:
     kubectl = target.kubectl
     ports = [{"port": 80, "targetPort": 8080}]
@@ -152,6 +157,7 @@ def test_services(target: Target) -> None:
     expect("pods after the service changed", after, [it["metadata"]["uid"] for it in pods])
 
 
+@pytest.mark.breadth
 def test_ingress(target: Target) -> None:
     kubectl = target.kubectl
     ports = [{"name": "http", "port": 80, "targetPort": 8080}]
@@ -186,6 +192,7 @@ def test_ingress(target: Target) -> None:
     eventually("the route to be removed", pages, [""] * 3)
 
 
+@pytest.mark.breadth
 def test_load_balancer_address(target: Target) -> None:
     kubectl, host, address = target.kubectl, target.hosts[0], ADDRESS
     spec = {"type": "LoadBalancer", "selector": {"app": "public"}, "ports": [{"port": 8080}]}
@@ -201,6 +208,7 @@ def test_load_balancer_address(target: Target) -> None:
     kubectl("delete", "service", "public")
 
 
+@pytest.mark.breadth
 def test_refusals(target: Target) -> None:
     kubectl = target.kubectl
     base = f"/api/v1/namespaces/{kubectl.namespace}"
@@ -283,6 +291,7 @@ def test_quota(target: Target) -> None:
     kubectl.wait("condition=Ready", "pod/second")
 
 
+@pytest.mark.breadth
 def test_deploy(target: Target) -> None:
     kubectl, host = target.kubectl, target.hosts[1]
     file = target.scratch / WEB.name

@@ -9,6 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import expect, run, wait_until
 from ..common.hosts import partitioned
@@ -59,6 +61,7 @@ def test_tcp_and_udp(cluster: Cluster) -> None:
     expect("replies and nodes over UDP", (len(output), set(output)), (SAMPLES, cluster.names))
 
 
+@pytest.mark.breadth
 def test_readiness(cluster: Cluster) -> None:
     n1, n2, _ = cluster.hosts
     start_service(cluster, "picky", "--global", *UNLESS_BUSY)
@@ -85,6 +88,7 @@ def outside_load(url: str, *flags: str) -> Iterator[None]:
         expect_no_failure(f"requests to {url}", process.communicate(timeout=TIMEOUT)[0])
 
 
+@pytest.mark.breadth
 def test_update_and_drain(cluster: Cluster) -> None:
     """nginx gets SIGTERM, on which it exits without finishing its requests."""
     n1, n2, _ = cluster.hosts
@@ -106,6 +110,7 @@ def test_update_and_drain(cluster: Cluster) -> None:
     expect("address", service_view(cluster, "shop")["address"], address)
 
 
+@pytest.mark.breadth
 def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
     """The replica has no check, and listens only after a second."""
     n1, n2, n3 = cluster.hosts
@@ -122,6 +127,7 @@ def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
         ready_tasks(cluster, "sole")
 
 
+@pytest.mark.breadth
 def test_update_on_one_node(cluster: Cluster) -> None:
     host, url = cluster.first, f"http://{cluster.first.address}:8084/"
     order = ["--update-order", "start-first", "--update-monitor", "2s"]

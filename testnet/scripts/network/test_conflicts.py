@@ -21,6 +21,8 @@ from .steps import (
 )
 from .toolbox import TOOLBOX
 
+pytestmark = pytest.mark.breadth
+
 SUBMIT = [*RUN, "--json", "-d", "--replicas", "1"]
 MEMBER_PORT = 7827
 

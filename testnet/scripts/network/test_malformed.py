@@ -11,6 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import Failure, expect, run, wait_until
 from ..volumes.steps import TIMEOUT, eventually
@@ -25,6 +27,8 @@ from .steps import (
     service_view,
     status,
 )
+
+pytestmark = pytest.mark.breadth
 
 MIB = 1 << 20
 SLOW_CLIENTS = 500

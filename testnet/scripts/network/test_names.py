@@ -4,6 +4,8 @@ import json
 import os
 from pathlib import Path
 
+import pytest
+
 from ..cluster import Cluster
 from ..common import Agent, expect, image_archive, image_name, run, wait_until
 from ..common.hosts import GATEWAY
@@ -56,6 +58,7 @@ def test_three_tiers(cluster: Cluster) -> None:
     expect("exit code of curl for a plain -p on another node", other.returncode, 7)
 
 
+@pytest.mark.breadth
 def test_name_forms(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     client, web = client_on(cluster, n3), tasks_of(cluster, "web")
@@ -88,6 +91,7 @@ def test_name_forms(cluster: Cluster) -> None:
         expect(f"status of {name}", client.dns_status(name), "NXDOMAIN")
 
 
+@pytest.mark.breadth
 def test_forwarding(cluster: Cluster) -> None:
     """The first server refuses, and the second is silent."""
     host, refusing, silent = cluster.first, "192.0.2.252", "192.0.2.251"
@@ -121,6 +125,7 @@ def test_namespaces(cluster: Cluster) -> None:
     buyer.expect_blocked(f"{service_view(cluster, 'web')['address']}:80")
 
 
+@pytest.mark.breadth
 def test_host_tasks(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     there = tasks_of(cluster, "web")[n1.name]
@@ -132,6 +137,7 @@ def test_host_tasks(cluster: Cluster) -> None:
         expect(f"node that serves `run {kind[0]}`", json.loads(output)["node"], n1.name)
 
 
+@pytest.mark.breadth
 def test_rootless_agent(cluster: Cluster) -> None:
     home = cluster.scratch / "rootless"
     user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]

@@ -12,6 +12,8 @@ from .lab import OUTSIDE_ADDRESS, OUTSIDE_NAME
 from .steps import WEB_HOST, WEB_PORT, client_on, on, service_view, start_service, tasks_of
 from .toolbox import UDP_PORT
 
+pytestmark = pytest.mark.breadth
+
 RECOVERY_SECONDS = 15
 SAMPLED = 5
 QUICK = ["curl", "-fsS", "-m", "3", "-o", "/dev/null"]
@@ -90,15 +92,15 @@ def damage_and_recover(cluster, names):
             run(*host.prefix, "sh", "-ec", NAMES + DAMAGE[name])
             answers(sensor)
             wait_until(f"recovery from {name}", works, RECOVERY_SECONDS)
-    wait_until("the warnings to end", lambda: not host.json("network", "status")["warnings"])
+    wait_until("the warnings to end", lambda: not host.read("overlay")["warnings"])
 
 
-def test_random_damage(cluster, pytestconfig):
-    seeded = random.Random(pytestconfig.getoption("seed"))
-    damage_and_recover(cluster, seeded.sample(sorted(DAMAGE), SAMPLED))
+def test_random_damage(cluster, seed, size):
+    seeded = random.Random(seed)
+    for _ in range(size):
+        damage_and_recover(cluster, seeded.sample(sorted(DAMAGE), SAMPLED))
 
 
-@pytest.mark.slow
 def test_every_damage(cluster):
     damage_and_recover(cluster, DAMAGE)
 

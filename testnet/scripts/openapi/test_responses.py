@@ -94,7 +94,7 @@ def tcp_proxy(target: Path) -> Iterator[str]:
             proxy.terminate()
 
 
-def fuzz(venv: Path, url: str, seed: int, directory: Path) -> bool:
+def fuzz(venv: Path, url: str, seed: int, seconds: int, directory: Path) -> bool:
     hooks = directory / "hooks.py"
     hooks.write_text(HOOKS)
     result = run(
@@ -104,13 +104,13 @@ def fuzz(venv: Path, url: str, seed: int, directory: Path) -> bool:
         f"{url}/v1/openapi.json",
         f"--checks={CHECKS}",
         f"--seed={seed}",
-        f"--max-time={SECONDS}",
+        f"--max-time={seconds}",
         "--phases=fuzzing",
         "--max-examples=10",
         "--suppress-health-check=all",
         *(f"--exclude-operation-id={name}" for name in EXCLUDED),
         check=False,
-        timeout=3 * SECONDS,
+        timeout=3 * seconds,
         env={"SCHEMATHESIS_HOOKS": str(hooks)},
         cwd=directory,
     )
@@ -129,12 +129,12 @@ def cluster_setup():
 
 
 @pytest.mark.destroys_cluster
-def test_responses_match_the_document(cluster, pytestconfig):
+def test_responses_match_the_document(cluster, seed, size):
     agent = cluster.first
     agent.cli("node", "cordon", agent.name)
     agent.cli("run", "-d", "--name", "web", "--replicas", "1", "--exec", "true")
     with tcp_proxy(agent.socket) as url:
-        passed = fuzz(install(), url, pytestconfig.getoption("seed"), cluster.scratch)
+        passed = fuzz(install(), url, seed, SECONDS * size, cluster.scratch)
     if any(task.get("node") for task in agent.json("ps", "-a")["items"]):
         raise Failure("a task was placed on the cordoned node")
     assert passed, "schemathesis failed; see its output"

@@ -128,7 +128,10 @@ def test_only_admins_manage_receivers(cluster, server):
     api(n1, "DELETE /v1/alerts/pager").expect("removing it again", 404)
 
 
-@pytest.mark.parametrize("node", ["running", pytest.param("off", marks=pytest.mark.slow)])
+# Its alert stays open, and a later test would receive the end.
+@pytest.mark.destroys_cluster
+@pytest.mark.breadth
+@pytest.mark.parametrize("node", ["running", "off"])
 def test_update_and_drain_raise_no_alert(cluster, server, node):
     add(cluster.first, "hook", server.origin + HOOK)
     add(cluster.first, "pulse", f"{server.origin}/pulse", "--heartbeat", "--interval", "5s")
@@ -246,7 +249,6 @@ def queue_alert(cluster, job):
     wait_until("a queued alert", lambda: receiver(other, "hook")["queued"], TIMEOUT)
 
 
-@pytest.mark.slow
 def test_queue_survives_an_outage_and_a_restart(cluster, server):
     with uplink_down():
         add(cluster.first, "hook", server.origin + HOOK)
@@ -285,7 +287,7 @@ def test_another_node_reports_the_senders_death(cluster, server):
         assert sender_and_others(cluster)[0] is successor
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 def test_returning_problem_stays_open_for_longer(cluster, server):
     add(cluster.first, "hook", server.origin + HOOK)
     _, other, _ = sender_and_others(cluster)
@@ -301,7 +303,6 @@ def test_returning_problem_stays_open_for_longer(cluster, server):
         assert delay <= time.time() - repaired + SAMPLING_ERROR < 2 * delay
 
 
-@pytest.mark.slow
 @pytest.mark.destroys_cluster
 def test_sender_without_an_uplink_hands_over(cluster, server):
     add(cluster.first, "hook", server.origin + HOOK)

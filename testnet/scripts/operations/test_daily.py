@@ -54,6 +54,7 @@ def test_login_of_a_released_client_keeps_working(cluster):
     assert client.json("--context", released, "status")["cluster"] == n1.json("status")["cluster"]
 
 
+@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_contexts_select_a_cluster(cluster):
     n1 = cluster.first
@@ -78,6 +79,7 @@ def test_contexts_select_a_cluster(cluster):
         assert selected() == site_id
 
 
+@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_up_applies_a_listener_to_a_running_agent(cluster):
     n2 = cluster.hosts[1]
@@ -125,6 +127,7 @@ def test_drain_waits_for_ready_replacements(cluster):
     assert "web" in output and "database" in output
 
 
+@pytest.mark.breadth
 def test_removing_a_schedule_removes_its_runs(cluster):
     n1, n2, _ = cluster.hosts
     n1.cli(*RUN, "-d", "--name", "tick", "--cron", "* * * * * *", BUSYBOX, "true")
@@ -142,6 +145,7 @@ def test_removing_a_schedule_removes_its_runs(cluster):
         eventually(f"the jobs on {host.name}", lambda host=host: names(host), ["tick-tock"])
 
 
+@pytest.mark.breadth
 def test_usage_is_measured_on_each_reachable_host(cluster):
     n1, n2, n3 = cluster.hosts
     viewer = create_token(n1, "viewer")

@@ -77,6 +77,7 @@ def test_crash_loop_keeps_its_first_and_latest_failures(cluster):
     expect_evidence(n2)
 
 
+@pytest.mark.breadth
 def test_restart_after_a_failed_health_check_names_it(cluster):
     n1, n2, _ = cluster.hosts
     check = ["--health-cmd", "! rm /tmp/broken", "--health-interval=500ms", "--health-retries=1"]
@@ -87,6 +88,7 @@ def test_restart_after_a_failed_health_check_names_it(cluster):
     assert "health" in end["detail"], end
 
 
+@pytest.mark.breadth
 def test_logs_of_a_time_range(cluster):
     n1, n2, _ = cluster.hosts
     script = "echo one; sleep 2.1; echo two; sleep 2.1; echo three"
@@ -107,6 +109,7 @@ def test_logs_of_a_time_range(cluster):
     assert n1.cli("logs", "app", "--since=soon", check=False).returncode != 0
 
 
+@pytest.mark.breadth
 def test_undo_to_a_version_of_the_history(cluster):
     n1, n2, n3 = cluster.hosts
     start_ready(cluster, "web", "-e", "RELEASE=a", "--ready-cmd=true", "--ready-interval=200ms")
@@ -129,6 +132,7 @@ def test_undo_to_a_version_of_the_history(cluster):
     assert n3.items("rollout", "history", "web") == history
 
 
+@pytest.mark.breadth
 def test_rollout_status_waits_for_readiness(cluster):
     ready = ["--ready-cmd", "test -e /tmp/ready", "--ready-interval", "200ms"]
     start_service(cluster, "web", *ready, on_start="sleep 2; touch /tmp/ready", replicas=2)
@@ -143,6 +147,7 @@ def rollout_status(host, job, timeout=TIMEOUT):
     return json.loads(result.stderr.splitlines()[-1])["error"]["code"]
 
 
+@pytest.mark.breadth
 def test_rollout_status_fails_for_crashing_and_unhealthy_services(cluster):
     check = ["--health-cmd=false", "--health-interval=500ms", "--health-on-failure=none"]
     start_service(cluster, "crashing", on_start="exit 1", replicas=2)
@@ -151,7 +156,7 @@ def test_rollout_status_fails_for_crashing_and_unhealthy_services(cluster):
         assert rollout_status(cluster.first, job) == "not_ready"
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 def test_rollout_status_fails_for_a_service_that_is_never_ready(cluster):
     start_service(cluster, "unready", "--ready-cmd=false")
     # A new replica has a minute to become ready.

@@ -243,7 +243,7 @@ def test_faults_of_partitions_and_administrators(cluster):
     expect_no_problems(cluster)
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_late_backup(cluster):
     n1, n2, n3 = cluster.hosts
@@ -267,7 +267,7 @@ def test_late_backup(cluster):
     assert wait_until("the backup to be made up", last_complete, TIMEOUT) / 1000 >= overdue
 
 
-@pytest.mark.slow
+@pytest.mark.breadth
 def test_crash_loop_ends_after_a_minute_of_running(cluster):
     n1, n2, _ = cluster.hosts
     fails_five_times = "echo >>/data/starts; test $(wc -l </data/starts) -gt 5"

@@ -58,6 +58,7 @@ def numbers(rsyslog, job):
     return [int(text) for text in rsyslog.texts(job) if text.isdigit()]
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("scheme", ["udp", "tcp", "tls"])
 def test_lines_arrive_with_their_origin(cluster, rsyslog, scheme):
     n2, job = cluster.hosts[1], "team/app"
@@ -108,6 +109,7 @@ def test_no_line_is_lost_in_an_outage_or_an_agent_restart(cluster, rsyslog):
         wait_for_no_problem(n1, "n2")
 
 
+@pytest.mark.breadth
 def test_stalled_server_does_not_block_a_task(cluster, rsyslog):
     n1, n2, _ = cluster.hosts
     start_ready(cluster, "app", *on(n2))
@@ -135,7 +137,6 @@ def test_stalled_server_does_not_block_a_task(cluster, rsyslog):
         eventually("the lines", lambda: len(set(numbers(rsyslog, "loud"))), count)
 
 
-@pytest.mark.slow
 def test_untrusted_server_gets_nothing(cluster, rsyslog):
     n1, n2, _ = cluster.hosts
     other, _ = certificate(cluster.scratch, "other", [f"IP:{GATEWAY}"])

@@ -11,7 +11,7 @@ def cluster_setup():
 
 
 @pytest.mark.destroys_cluster
-def test_databases_lose_no_commit(cluster, pytestconfig):
+def test_databases_lose_no_commit(cluster, seed, size):
     kinds = [
         "killed_mirror",
         "blackout_without_primary",
@@ -19,4 +19,4 @@ def test_databases_lose_no_commit(cluster, pytestconfig):
         "during_resync",
         "full_disk",
     ]
-    run_campaign(cluster, kinds, pytestconfig.getoption("seed"))
+    run_campaign(cluster, kinds * size, seed)

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from ..data.steps import isolated
 from ..volumes.steps import eventually
 from .front_ends import OPEN_FILES, PRIORITY, Cli, Container, table
@@ -74,6 +76,7 @@ class Table(Checker):
         )
 
 
+@pytest.mark.breadth
 def test_update_and_scale_survive_the_owners_next_write(cluster):
     with Table(cluster) as rows:
         rows.create()
@@ -93,6 +96,7 @@ def test_update_and_scale_survive_the_owners_next_write(cluster):
         rows.remove()
 
 
+@pytest.mark.breadth
 def test_rollback_stop_and_removal(cluster):
     def update(row):
         row.release = rows.owner(row).update(V2)
@@ -130,6 +134,7 @@ def test_changes_on_both_sides_of_a_partition(cluster):
         rows.rewrite(2)
 
 
+@pytest.mark.breadth
 def test_each_pod_of_a_held_rollout_shows_its_own_release(cluster):
     kubectl = cluster.kubectl()
     web = deployment("web", replicas=2)
@@ -153,6 +158,7 @@ def test_each_pod_of_a_held_rollout_shows_its_own_release(cluster):
     expect_deployment(cluster, "resume", "web", [V2] * 2)
 
 
+@pytest.mark.breadth
 def test_docker_stops_and_removes_the_only_replica_of_any_workload(cluster):
     docker = cluster.docker(cluster.hosts[1])
 

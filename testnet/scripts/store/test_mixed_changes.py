@@ -3,6 +3,8 @@
 import json
 from functools import partial
 
+import pytest
+
 from ..kubernetes.kubectl import manifest
 from ..volumes.steps import eventually
 from .steps import V1, V2, V3, deployment, pod_spec, processes, running, values
@@ -16,6 +18,7 @@ def main_container(workload):
     return workload["spec"]["template"]["spec"]["containers"][0]
 
 
+@pytest.mark.breadth
 def test_containers(cluster):
     host, docker, remote = cluster.first, cluster.docker(), cluster.docker(cluster.hosts[1])
     docker.cli("run", "-d", "--rm", "-v", "/data", *V1.run_args("brief"))
@@ -35,6 +38,7 @@ def test_containers(cluster):
     assert (task["limits"]["memory-bytes"], task["env"]["OTHER"]) == (200 << 20, "1")
 
 
+@pytest.mark.breadth
 def test_updated_container_restarts_after_a_native_change(cluster):
     docker = cluster.docker()
     docker.cli("run", "-d", "--restart=always", "-m", "100m", *V1.run_args("again"))
@@ -45,6 +49,7 @@ def test_updated_container_restarts_after_a_native_change(cluster):
     eventually("its restart", state, "running 1")
 
 
+@pytest.mark.breadth
 def test_stopped_workloads(cluster):
     host, kubectl = cluster.first, cluster.kubectl()
     daemons = {**deployment("daemons"), "kind": "DaemonSet"}
@@ -64,6 +69,7 @@ def test_stopped_workloads(cluster):
     expect_running(cluster, "reader", [V1])
 
 
+@pytest.mark.breadth
 def test_held_and_waiting_updates(cluster):
     host, kubectl = cluster.first, cluster.kubectl()
     kubectl.apply(deployment("web", V1, 2), manifest("Pod", "solo", spec=pod_spec("solo", V1)))

@@ -29,7 +29,7 @@ JOBS_READ = "starling_store_jobs_read_total"
 LISTINGS = "starling_store_listings_total"
 IDLE_CONTAINERS = 100
 
-pytestmark = pytest.mark.destroys_cluster
+pytestmark = [pytest.mark.breadth, pytest.mark.destroys_cluster]
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def start_pod(kubectl, name):
     kubectl.ready_pods(name, 1)
 
 
-@pytest.mark.parametrize("unrelated", [300, pytest.param(5000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("unrelated", [300, 5000])
 def test_unrelated_jobs_add_no_reads(cluster, unrelated):
     host, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
     docker.cli("run", "-d", *V1.run_args("box"))

@@ -1,5 +1,7 @@
 """Marathon's REST API, through the PyPI client."""
 
+import pytest
+
 from ...common import Failure, expect, wait_until
 from ..framework import Inbox
 from ..mesos import EXAMPLES, IMAGE, Mesos
@@ -10,6 +12,7 @@ from .client import FAST_CHECK, HTTP_CHECK, SERVER, Marathon, pages, task_ids
 NOWHERE = [["rack", "CLUSTER", "nowhere"]]
 
 
+@pytest.mark.breadth
 def test_server_information(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[2])
     client = marathon.client
@@ -79,6 +82,7 @@ def test_docker(mesos: Mesos) -> None:
         expect("page", pages(app), [name])
 
 
+@pytest.mark.breadth
 def test_scale_kill_and_restart(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     client = marathon.client
@@ -107,6 +111,7 @@ def test_scale_kill_and_restart(mesos: Mesos) -> None:
     marathon.deployed("/scaled", 1)
 
 
+@pytest.mark.breadth
 def test_update_versions_and_rollback(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[1])
     client = marathon.client
@@ -132,6 +137,7 @@ def test_update_versions_and_rollback(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.get_version("/web", "2001-01-01T00:00:00.000Z"))
 
 
+@pytest.mark.breadth
 def test_deployments_and_queue(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     client = marathon.client
@@ -155,6 +161,7 @@ def test_deployments_and_queue(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.delete_deployment(bad))
 
 
+@pytest.mark.breadth
 def test_constraints(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     first, second, third = (node.address for node in mesos.nodes)
@@ -177,6 +184,7 @@ def test_constraints(mesos: Mesos) -> None:
     expect("tasks in the smaller rack", placed.count(second), 2)
 
 
+@pytest.mark.breadth
 def test_constraints_with_regular_expressions(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     first, second, third = (node.address for node in mesos.nodes)
@@ -194,6 +202,7 @@ def test_constraints_with_regular_expressions(mesos: Mesos) -> None:
         expect(f"excluded hosts that run {app_id}", placed - hosts, set())
 
 
+@pytest.mark.breadth
 def test_health_checks(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     broken = mesos.scratch / "broken"
@@ -215,6 +224,7 @@ def test_health_checks(mesos: Mesos) -> None:
     wait_until("a replacement", lambda: task_ids(marathon.deployed("/command", 1)) != healthy)
 
 
+@pytest.mark.breadth
 def test_groups_with_dependencies(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[1])
     client = marathon.client
@@ -253,6 +263,7 @@ def test_groups_with_dependencies(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.get_group("/store"))
 
 
+@pytest.mark.breadth
 def test_events(mesos: Mesos) -> None:
     listener, marathon = Marathon(mesos, mesos.nodes[2]), Marathon(mesos, mesos.nodes[0])
     stream = listener.client.event_stream()
@@ -277,6 +288,7 @@ def test_events(mesos: Mesos) -> None:
     wait_until("the listener to drop the app", lambda: not listener.app_ids(), TIMEOUT)
 
 
+@pytest.mark.breadth
 def test_invalid_definitions(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     marathon = Marathon(mesos, node)
@@ -311,6 +323,7 @@ def test_invalid_definitions(mesos: Mesos) -> None:
     expect("apps", marathon.app_ids(), [])
 
 
+@pytest.mark.breadth
 def test_deploy_the_example(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     mesos.cli("deploy", EXAMPLES / "marathon-app.json")

@@ -5,6 +5,8 @@ import pytest
 from ...common import run
 from .client import FAST_CHECK, HTTP_CHECK, RANDOM_ID, page, serving, task_ids, wait_for
 
+pytestmark = pytest.mark.breadth
+
 
 def logging_server(directory):
     """Return a command that serves the directory and logs its requests there."""

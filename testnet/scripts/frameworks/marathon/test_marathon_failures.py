@@ -1,11 +1,14 @@
 """Marathon tasks that fail or become unreachable: backoff, reports and replacement."""
 
+import pytest
+
 from ...common.hosts import partitioned, wait_for_members
 from .client import RANDOM_ID, pages, pages_by_task, serving, task_ids, wait_for
 
 LONG_DELAY_SECONDS = 200
 
 
+@pytest.mark.breadth
 def test_backoff_grows_to_its_limit(marathon, directory):
     log = directory / "starts"
     log.touch()
@@ -19,6 +22,7 @@ def test_backoff_grows_to_its_limit(marathon, directory):
     assert third - second >= 2
 
 
+@pytest.mark.breadth
 def test_last_task_failure_and_resetting_the_delay(mesos, marathon, directory):
     client, host = marathon.client, mesos.nodes[2].address
     failed = directory / "failed"
@@ -45,6 +49,7 @@ def test_last_task_failure_and_resetting_the_delay(mesos, marathon, directory):
     assert listed.last_task_failure.task_id == failure.task_id
 
 
+@pytest.mark.breadth
 def test_killed_task_is_no_failure(marathon):
     marathon.create("/killed", backoffSeconds=LONG_DELAY_SECONDS)
     app = marathon.deployed("/killed", 1)

@@ -18,6 +18,8 @@ from .client import (
     wait_for,
 )
 
+pytestmark = pytest.mark.breadth
+
 SERVICE_PORTS = range(10000, 20001)
 UNPUBLISHED = [{"containerPort": 80}]
 NAMED_NETWORK = [{"mode": "container", "name": "overlay"}]

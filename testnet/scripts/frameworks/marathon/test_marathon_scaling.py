@@ -55,6 +55,7 @@ def start_in_order(marathon, app_id, instances, **fields):
     return tasks
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("form", ROUND_TRIPS)
 def test_get_then_put_restarts_nothing(marathon, directory, directory_url, form):
     (directory / "file").touch()
@@ -73,6 +74,7 @@ def test_get_then_put_restarts_nothing(marathon, directory, directory_url, form)
     assert pages_by_task(marathon.deployed("/same", 1)) == before
 
 
+@pytest.mark.breadth
 def test_scaling_keeps_processes_and_a_label_change_replaces_them(marathon):
     def changed_at(app):
         return app.version_info.last_config_change_at, app.version_info.last_scaling_at
@@ -93,6 +95,7 @@ def test_scaling_keeps_processes_and_a_label_change_replaces_them(marathon):
     assert changed_at(app) == (datetime.fromisoformat(version),) * 2
 
 
+@pytest.mark.breadth
 def test_oldest_first(marathon):
     first, second, _ = start_in_order(marathon, "/aged", 3, killSelection="OLDEST_FIRST")
     # After this, the oldest task has neither the lowest nor the highest replica number.
@@ -100,6 +103,7 @@ def test_oldest_first(marathon):
     assert pages_by_task(marathon.scale("/aged", 2)) == without(before, second)
 
 
+@pytest.mark.breadth
 def test_kill_and_scale_keeps_other_processes(mesos, marathon):
     before = start_in_order(marathon, "/shrunk", 5)
     first, second, third, fourth, _ = before
@@ -195,6 +199,7 @@ def test_volumes_of_a_plain_process(mesos, marathon):
     assert starts() == ["row"] * 3
 
 
+@pytest.mark.breadth
 def test_concurrent_forced_kills(marathon):
     before = start_in_order(marathon, "/racing", 4)
     victims = list(before)[:3]

@@ -31,6 +31,7 @@ def load_image(mesos, name, layer, **config):
     return {"docker": {"image": image_name(name)}}
 
 
+@pytest.mark.breadth
 @process_and_container
 def test_variables(marathon, container):
     created = marathon.create(
@@ -91,6 +92,7 @@ def test_secrets(mesos, marathon):
     assert password not in marathon.send("GET", "/v2/apps?embed=apps.tasks").text
 
 
+@pytest.mark.breadth
 def test_tty(marathon):
     command = "test -t 1; status=$?; " + serving("echo $status")
     marathon.post("/pipe", cmd=command, container=CONTAINER, tty=False)
@@ -111,6 +113,7 @@ def test_linux_info(marathon):
     assert seccomp_mode != "0"
 
 
+@pytest.mark.breadth
 def test_resource_limits(marathon):
     fields = {"cmd": serving(LIMITS), "container": CONTAINER}
     marathon.post("/limited", resourceLimits={"cpus": 1.5, "mem": 96}, **fields)
@@ -122,6 +125,7 @@ def test_resource_limits(marathon):
     assert quota in ("max", "-1")
 
 
+@pytest.mark.breadth
 def test_fetch_keeps_the_command_of_the_image(mesos, marathon, directory, directory_url):
     (directory / "script").write_text("#!/bin/sh\necho fetched\n")
     script = serving('echo "$0"; pwd; id -u; "$MESOS_SANDBOX/script"')
@@ -135,6 +139,7 @@ def test_fetch_keeps_the_command_of_the_image(mesos, marathon, directory, direct
         assert output.split() == [name, "/home/app", "1000", "fetched"]
 
 
+@pytest.mark.breadth
 def test_fetch_needs_no_tools_in_the_image(mesos, marathon, directory, directory_url):
     (directory / "text").write_text("unpacked")
     with tarfile.open(directory / "site.tgz", "w:gz") as archive:
@@ -153,6 +158,7 @@ def test_fetch_needs_no_tools_in_the_image(mesos, marathon, directory, directory
     assert pages(marathon.deployed("/bare", 1)) == ["unpacked"]
 
 
+@pytest.mark.breadth
 @process_and_container
 def test_failed_fetch_is_reported_and_retried(marathon, directory, directory_url, container):
     fetch = [{"uri": f"{directory_url}/late"}]

@@ -3,8 +3,12 @@
 import json
 import re
 
+import pytest
+
 from ..mesos import IMAGE
 from .client import CONTAINER, DEFAULTS, page, pages, serving
+
+pytestmark = pytest.mark.breadth
 
 IGNORED = {
     "acceptedResourceRoles": ["slave_public"],

@@ -7,11 +7,15 @@ import http.client
 import json
 from contextlib import closing, suppress
 
+import pytest
+
 from ..framework import Raw
 from ..mesos import Mesos
 from ..messages import resources, task, value
 from ..test_protocol import SUBSCRIBE, expect_statuses
 from ..wire import SCHEDULER, TIMEOUT, bearer
+
+pytestmark = pytest.mark.breadth
 
 JSON = "application/json"
 PROTOBUF = "application/x-protobuf"

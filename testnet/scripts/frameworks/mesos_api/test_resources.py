@@ -11,6 +11,8 @@ from ..test_pymesos import ask, executor_task, send
 from ..wire import TIMEOUT, Json
 from .cgroups import Cgroup
 
+pytestmark = pytest.mark.breadth
+
 OUT_OF_MEMORY = "REASON_CONTAINER_LIMITATION_MEMORY"
 # Of `executor_task`.
 EXECUTOR_MIB = 128

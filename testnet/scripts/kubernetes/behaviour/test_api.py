@@ -18,6 +18,7 @@ def values(secret):
     return {key: b64decode(value).decode() for key, value in secret.get("data", {}).items()}
 
 
+@pytest.mark.breadth
 def test_field_managers(target):
     kubectl = target.kubectl
 
@@ -55,6 +56,7 @@ def test_secret_export(target):
     assert kubectl.status("PUT", path, fixed | {"stringData": {"word": "new"}})["code"] == 422
 
 
+@pytest.mark.breadth
 def test_kubectl_edits(target):
     kubectl = target.kubectl
     kubectl.apply(workload("Deployment", template("web", IDLE), replicas=0))

@@ -26,6 +26,8 @@ from ..kubectl import (
 )
 from .tools import TOOLS
 
+pytestmark = pytest.mark.breadth
+
 WORK = [{"name": "work", "emptyDir": {}}]
 ETCD = (
     "exec etcd --data-dir=/tmp/etcd --auto-tls --advertise-client-urls=http://127.0.0.1:2379"

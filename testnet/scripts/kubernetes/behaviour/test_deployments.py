@@ -8,6 +8,8 @@ import pytest
 from ...common import wait_until
 from ..kubectl import IDLE, IMAGE, eventually, mounts, template, workload
 
+pytestmark = pytest.mark.breadth
+
 
 @pytest.fixture
 def node_count():

@@ -33,6 +33,7 @@ def sub_path(volume, path, at):
     return {"name": volume, "subPath": path, "mountPath": at}
 
 
+@pytest.mark.breadth
 def test_projections(target):
     kubectl = target.kubectl
     fields = {"name": "metadata.name", "labels": "metadata.labels"}
@@ -131,6 +132,7 @@ def test_claim_in_use(target):
     assert kubectl.output("next", "ls /data", mounts("data"), volumes=[DATA]) == ""
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("node_count", [3])
 def test_live_updates(target):
     kubectl = target.kubectl

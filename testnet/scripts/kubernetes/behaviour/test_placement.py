@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import pytest
+
 from ..kubectl import (
     HOSTNAME,
     IDLE,
@@ -14,6 +16,8 @@ from ..kubectl import (
     template,
     workload,
 )
+
+pytestmark = pytest.mark.breadth
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"

@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import pytest
+
 from ..kubectl import (
     IDLE,
     IMAGE,
@@ -105,6 +107,7 @@ def test_ordered_pods(target):
     assert kubectl.uids("pvc") == claims
 
 
+@pytest.mark.breadth
 def test_parallel_pods(target):
     """Members of a database cluster find each other before they are ready."""
     kubectl = target.kubectl
@@ -129,6 +132,7 @@ def test_parallel_pods(target):
     assert (resolved("db-1.peers"), resolved("ready")) == (addresses[1:], [])
 
 
+@pytest.mark.breadth
 def test_pods_reuse_pinned_images(target):
     kubectl, host, tag = target.kubectl, target.hosts[0], "short-lived:1"
     host.cli("image", "tag", IMAGE, tag)

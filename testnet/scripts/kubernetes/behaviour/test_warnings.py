@@ -18,6 +18,8 @@ from ..kubectl import (
     workload,
 )
 
+pytestmark = pytest.mark.breadth
+
 
 @pytest.fixture
 def node_count():

@@ -13,6 +13,7 @@ from .helm import CHARTS, DEFAULT_IMAGE, Helm
 CHART_OBJECTS = "app.kubernetes.io/instance=demo"
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize(("node_count", "major"), [(1, 3), (1, 4), (3, 3), (3, 4)])
 def test_default_chart(target, load_image, major):
     """Each command goes to the next node."""

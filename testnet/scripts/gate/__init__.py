@@ -1,0 +1,1 @@
+"""Chooses the tests of the gate, and reports what they cost."""

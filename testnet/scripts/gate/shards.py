@@ -1,0 +1,15 @@
+"""Divides the tests marked `breadth` by file, so that a shard starts few additional clusters."""
+
+import zlib
+
+import pytest
+
+SHARDS = (1, 2, 3)
+
+
+def shard_of(item: pytest.Item) -> int | None:
+    """Return None for a test that always runs. A new file moves no other file to another shard."""
+    if not item.get_closest_marker("breadth"):
+        return None
+    file = item.path.relative_to(item.config.rootpath)
+    return SHARDS[zlib.crc32(bytes(file)) % len(SHARDS)]
