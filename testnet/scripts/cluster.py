@@ -12,6 +12,7 @@ from .common.hosts import HOST_PACKAGES, Host, HostKind, host_cluster, wait_for_
 from .common.namespaces import private_namespaces
 from .common.venv import venv_python
 from .docker.client import Client, install_tools
+from .hardware import Hardware
 from .kubernetes.install import install_kubectl
 from .kubernetes.kubectl import IMAGE, LISTEN, WORKLOADS, Kubectl, write_kubeconfig
 from .network.lab import own_resolv_conf
@@ -183,7 +184,9 @@ def start_cluster(binary: Path, setup: Setup = ALL_CLIENTS) -> Iterator[Cluster]
     """Form a new cluster. During the block, this thread is in the cluster's private network."""
     apt_install(*HOST_PACKAGES, "procps")
     image_archive("busybox")
-    venv_python()
+    if any(isinstance(kind, Hardware) for kind in setup.hosts):
+        # It has the library that serves their disks.
+        venv_python()
     setup.install()
     with private_namespaces(), scratch_dir() as scratch:
         setup.mount(scratch)

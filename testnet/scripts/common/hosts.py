@@ -7,6 +7,7 @@ system on a loop device. The calling process is on the same bridge and acts as t
 import fcntl
 import json
 import os
+import shutil
 import struct
 import subprocess
 import threading
@@ -186,8 +187,11 @@ def host_cluster(
     """
     # Tasks run the binary as other users, who may be unable to reach the original.
     installed = scratch / "starling"
-    installed.touch()
-    run("mount", "--bind", "--read-only", binary, installed)
+    try:
+        # Concurrent clusters then share its pages.
+        installed.hardlink_to(binary)
+    except OSError:
+        shutil.copy(binary, installed)
     run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
     numbered = zip(range(1, size + 1), kinds or [Host] * size, strict=True)

@@ -14,7 +14,7 @@ class ClientStarts:
 
     def _observe(self, event: str, args: tuple[Any, ...]) -> None:
         # A client may follow a prefix such as nsenter.
-        if event == "subprocess.Popen" and args[0] not in ("mount", "umount"):
+        if event == "subprocess.Popen":
             self._count += not CLIENTS.isdisjoint(map(os.path.basename, args[1]))
 
     def take(self) -> int:
