@@ -30,9 +30,11 @@ mod objects;
 
 const JOBS: u8 = 6;
 
-/// Each takes half a second.
+/// Each takes half a second. `STARLING_SEEDS` is a count, or a range such as `100..500`.
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("STARLING_SEEDS").map_or(12, |it| it.parse().expect("a number"))
+    let seeds = std::env::var("STARLING_SEEDS").unwrap_or_else(|_| "12".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+    first.parse().expect("a number")..end.parse().expect("a number")
 }
 
 /// A node without sockets and threads: its scribe, and what it told.
