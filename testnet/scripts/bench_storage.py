@@ -4,6 +4,7 @@ Each part gets a new cluster of three hosts. The hosts share this machine's core
 copies compete for one disk, and the link has no latency.
 """
 
+import json
 import os
 import random
 import re
@@ -18,6 +19,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TypeVar
 
+from .backups.machines import destroy
 from .backups.repositories import path_repository
 from .backups.steps import back_up, configure, files_of, new_volume, start_db, wait_for_copies
 from .bench_volumes import MIB, TIMEOUT, at_most, fill
@@ -34,7 +36,10 @@ from .common import (
     run_main,
     wait_until,
 )
-from .common.hosts import Host
+from .common.hosts import Host, HostKind, power_off_together
+from .hardware import Hardware
+from .replication.disks import bytes_read, copies_hung
+from .replication.steps import QUICK_REBUILD, Service, Volume
 from .volumes.steps import RUN, expect_running, start_service
 
 T = TypeVar("T")
@@ -43,7 +48,12 @@ MAX_FAILOVER_SECONDS = 20
 MAX_STALL_SECONDS = 5
 MIN_PGBENCH_RATIO = 0.6
 MAX_RESYNC_RATIO = 2
-MAX_COPY_MEBIBYTES = 16
+MAX_COPY_MEBIBYTES = 32
+MAX_RECOVERY_MEBIBYTES = 256
+MIN_REBUILD_RATIO = 0.5
+MAX_HUNG_SECONDS = 45
+MAX_IDLE_GIGABYTES = 2
+MAX_IDLE_RATIO = 2
 MAX_RESTIC_RATIO = 1.5
 
 ROUNDS = 3
@@ -53,26 +63,60 @@ PGBENCH_SCALE = 8
 SMALL_MEBIBYTES = 128
 CHANGED_BYTES = 16 * MIB
 PAGE_BYTES = 8192
+# Space for pgbench's tables and the write-ahead log.
+DATABASE_MEBIBYTES = 1536
+LOAD_SECONDS = 15
+IDLE_SECONDS = 60
+IDLE_VOLUMES = 20
+MONTH_SECONDS = 30 * 86400
+COUNT_MIRROR_TRAFFIC = """table bridge mirror {
+    counter traffic {}
+    chain forward {
+        type filter hook forward priority 0
+        meta l4proto { tcp, udp } th dport 7830 counter name traffic accept
+        meta l4proto { tcp, udp } th sport 7830 counter name traffic accept
+    }
+}
+"""
 
 
 def main() -> int:
-    parts = {part.__name__: part for part in (failover, stall, pgbench, resync, memory, backup)}
+    every = (failover, stall, hung, pgbench, rebuild, resync, recovery, memory, idle, backup)
+    parts = {part.__name__: part for part in every}
     parser = argument_parser("bench storage", __doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(parts)}")
     parser.add_argument(
-        "--size", type=int, default=1024, metavar="MIB", help="data to back up (default: 1024)"
+        "--size",
+        type=int,
+        default=1024,
+        metavar="MIB",
+        help="data for hung, pgbench, rebuild, recovery, memory and backup (default: 1024)",
+    )
+    parser.add_argument(
+        "--volume-size",
+        type=int,
+        metavar="MIB",
+        help="size of the replicated volume with that data (default: enough for it)",
     )
     args = parser.parse_args()
     if unknown := [name for name in args.parts if name not in parts]:
         parser.error(f"no part {unknown[0]!r}; choose from {', '.join(parts)}")
     if args.size < 1:
         parser.error("--size must be at least 1")
+    needed = args.size * 11 // 10 + DATABASE_MEBIBYTES
+    if args.volume_size is None:
+        args.volume_size = needed
+    elif args.volume_size < needed:
+        parser.error(f"--volume-size must be at least {needed} for this --size")
     apt_install("restic")
     image_archive("postgres")
 
     report = Report()
-    setup = Setup(disk_bytes=(4 * args.size + 4096) * MIB, prepare=load_busybox)
+    # The disks are sparse, so only what is written takes space on this machine.
+    disk_bytes = (max(4 * args.size, args.volume_size * 5 // 4) + 4096) * MIB
     for name in args.parts or parts:
+        first: HostKind = Hardware() if name == "hung" else Host
+        setup = Setup(hosts=(first, Host, Host), disk_bytes=disk_bytes, prepare=load_busybox)
         with start_cluster(args.starling, setup) as cluster:
             parts[name](cluster, report, args)
     return report.finish()
@@ -131,13 +175,27 @@ def stall(cluster: Cluster, report: Report, _: Namespace) -> None:
         at_most(longest_gap(times), MAX_STALL_SECONDS)
 
 
-def pgbench(cluster: Cluster, report: Report, _: Namespace) -> None:
+def hung(cluster: Cluster, report: Report, args: Namespace) -> None:
+    """Hang the primary's disk under pgbench. Its host stays up."""
+    n1, n2, _ = cluster.hosts
+    start_filled_database(cluster, args)
+
+    def writable() -> bool:
+        return n2.running_on("db") == [n2.name] and transactions(n2) > 0
+
+    with under_pgbench(n1), copies_hung(cluster, n1):
+        seconds = timed(lambda: wait_until("a commit", writable, 120, interval=0.2))
+    with report.test(f"PostgreSQL is writable {seconds:.1f} s after its disk hangs"):
+        at_most(seconds, MAX_HUNG_SECONDS)
+
+
+def pgbench(cluster: Cluster, report: Report, args: Namespace) -> None:
     """Alternate between two databases on one host, and compare their median rates."""
     n1 = cluster.first
     for host in cluster.hosts:
         host.load("postgres")
     n1.cli("volume", "create", "plain", "--node", n1.name)
-    create_replicated(cluster, "replicated", 1024)
+    create_replicated(cluster, "replicated", args.volume_size)
     names = ("plain", "replicated")
 
     def bench(name: str, *flags: str) -> str:
@@ -153,6 +211,7 @@ def pgbench(cluster: Cluster, report: Report, _: Namespace) -> None:
         start_postgres(cluster, name)
         bench(name, "--initialize", f"--scale={PGBENCH_SCALE}")
         sql(n1, name, "checkpoint")
+    write_data(Volume(cluster, "replicated").files(n1), args.size)
     for clients in (1, 8):
         rounds = [[rate(name, clients) for name in names] for _round in range(ROUNDS)]
         plain, replicated = map(statistics.median, zip(*rounds, strict=True))
@@ -160,6 +219,55 @@ def pgbench(cluster: Cluster, report: Report, _: Namespace) -> None:
         with report.test(f"pgbench -c {clients} reaches {replicated / plain:.2f} of a directory"):
             if replicated / plain < MIN_PGBENCH_RATIO:
                 raise Failure(f"the target is at least {MIN_PGBENCH_RATIO}")
+
+
+def rebuild(cluster: Cluster, report: Report, args: Namespace) -> None:
+    """Compare pgbench on a healthy volume with pgbench while a lost replica is rebuilt."""
+    n1, n2, n3 = cluster.hosts
+    volume = start_filled_database(cluster, args)
+    n1.cli("volume", "update", "db", QUICK_REBUILD)
+
+    def rate_during(action: Callable[[], object]) -> tuple[float, float]:
+        first, started = transactions(n1), time.monotonic()
+        action()
+        count, seconds = transactions(n1) - first, time.monotonic() - started
+        return count / seconds, seconds
+
+    def rebuilt() -> bool:
+        return volume.states(n1).get(n3.name) == "in-sync"
+
+    with under_pgbench(n1):
+        before, _ = rate_during(lambda: time.sleep(LOAD_SECONDS))
+        expect("copies in sync", volume.view()["replication"]["healthy"], True)
+        destroy(n2)
+        volume.wait_state(n3, "syncing", seen_by=n1)
+        during, seconds = rate_during(lambda: wait_until("the rebuild", rebuilt, TIMEOUT, 0.2))
+    print(f"pgbench: {before:.0f} tps, and {during:.0f} tps during a rebuild of {seconds:.0f} s")
+    with report.test(f"pgbench keeps {during / before:.2f} of its rate during a rebuild"):
+        if during / before < MIN_REBUILD_RATIO:
+            raise Failure(f"the target is at least {MIN_REBUILD_RATIO}")
+
+
+def recovery(cluster: Cluster, report: Report, args: Namespace) -> None:
+    """Cut all power under pgbench. The count includes what the agent and PostgreSQL read."""
+    volume = start_filled_database(cluster, args)
+    with under_pgbench(cluster.first):
+        time.sleep(LOAD_SECONDS)
+        expect("copies in sync", volume.view()["replication"]["healthy"], True)
+        power_off_together(cluster.hosts)
+    for host in cluster.hosts:
+        host.power_on()
+    before, started = {host: bytes_read(host) for host in cluster.hosts[:2]}, time.monotonic()
+    cluster.recover()
+    # Until the task runs, the hosts may report the health from before the power cut.
+    primary = Service().wait_for_host(cluster)
+    wait_until("redundancy", lambda: volume.view(primary)["replication"]["healthy"], TIMEOUT, 0.2)
+    read = {host.name: (bytes_read(host) - count) // MIB for host, count in before.items()}
+    print(f"healthy after {time.monotonic() - started:.1f} s; MiB read: {read}")
+    wait_until("a commit", lambda: transactions(primary), 120)
+    primary.cli("volume", "verify", "db", timeout=TIMEOUT)
+    with report.test(f"redundancy returns after reading {max(read.values())} MiB of one disk"):
+        at_most(max(read.values()), MAX_RECOVERY_MEBIBYTES)
 
 
 def resync(cluster: Cluster, report: Report, _: Namespace) -> None:
@@ -187,13 +295,13 @@ def resync(cluster: Cluster, report: Report, _: Namespace) -> None:
             at_most(sent / CHANGED_BYTES, MAX_RESYNC_RATIO)
 
 
-def memory(cluster: Cluster, report: Report, _: Namespace) -> None:
+def memory(cluster: Cluster, report: Report, args: Namespace) -> None:
     """Sample the mirror processes, with one copy each, through creation, writes and comparison."""
     n1, n2 = cluster.hosts[:2]
-    for size in (SMALL_MEBIBYTES, 10 * SMALL_MEBIBYTES):
+    for size, data in ((SMALL_MEBIBYTES, SMALL_MEBIBYTES // 2), (args.volume_size, args.size)):
         with sampling(lambda: (mirror_memory(n1), mirror_memory(n2))) as samples:
             file = mount_replicated(cluster, size) / "table"
-            overwrite(file, list(range(size // 2 * MIB // PAGE_BYTES)))
+            overwrite(file, list(range(data * MIB // PAGE_BYTES)))
             n1.cli("volume", "verify", "ledger", timeout=TIMEOUT)
         primary, replica = (max(column) / MIB for column in zip(*samples, strict=True))
         expect("both mirror processes were found", bool(primary and replica), True)
@@ -203,6 +311,33 @@ def memory(cluster: Cluster, report: Report, _: Namespace) -> None:
         with report.test(f"a copy of {size} MiB takes {max(primary, replica):.1f} MiB of memory"):
             at_most(max(primary, replica), MAX_COPY_MEBIBYTES)
         cluster.reset()
+
+
+def idle(cluster: Cluster, report: Report, _: Namespace) -> None:
+    """Count the IP traffic of the mirror port between all hosts, in both directions."""
+    run("nft", "-f", "-", stdin=COUNT_MIRROR_TRAFFIC)
+
+    def counted() -> int:
+        listing = json.loads(run("nft", "--json", "list counter bridge mirror traffic").stdout)
+        return int(listing["nftables"][-1]["counter"]["bytes"])
+
+    def monthly_gigabytes() -> float:
+        # A new file system still has metadata to write back.
+        time.sleep(IDLE_SECONDS)
+        before = counted()
+        time.sleep(IDLE_SECONDS)
+        return (counted() - before) * MONTH_SECONDS / IDLE_SECONDS / 1e9
+
+    create_replicated(cluster, "idle-0", 64)
+    one = monthly_gigabytes()
+    expect("traffic was counted", one > 0, True)
+    with report.test(f"one idle volume sends {one:.2f} GB a month"):
+        at_most(one, MAX_IDLE_GIGABYTES)
+    for number in range(1, IDLE_VOLUMES):
+        create_replicated(cluster, f"idle-{number}", 64)
+    ratio = monthly_gigabytes() / one
+    with report.test(f"{IDLE_VOLUMES} idle volumes send {ratio:.2f} times as much"):
+        at_most(ratio, MAX_IDLE_RATIO)
 
 
 def backup(cluster: Cluster, report: Report, args: Namespace) -> None:
@@ -258,6 +393,45 @@ def start_postgres(cluster: Cluster, name: str) -> None:
     flags = ["-v", f"{name}:/var/lib/postgresql/data", "-e", "POSTGRES_PASSWORD=secret"]
     cluster.first.cli(*RUN, "-d", "--name", name, "--replicas=1", *flags, image_name("postgres"))
     wait_until(f"{name} to answer", lambda: sql(cluster.first, name, "select 1"))
+
+
+def start_filled_database(cluster: Cluster, args: Namespace) -> Volume:
+    """Start `db` on a volume that has pgbench's tables and `--size` of other data."""
+    n1, volume = cluster.first, Volume(cluster, "db")
+    for host in cluster.hosts:
+        host.load("postgres")
+    create_replicated(cluster, "db", args.volume_size)
+    start_postgres(cluster, "db")
+    write_data(volume.files(n1), args.size)
+    n1.cli("exec", "-u", "postgres", "db", "pgbench", "--initialize", f"--scale={PGBENCH_SCALE}")
+    sql(n1, "db", "checkpoint")
+    run("sync", "--file-system", volume.files(n1), timeout=TIMEOUT)
+    wait_for_copies(cluster, "db")
+    return volume
+
+
+def write_data(directory: Path, mebibytes: int) -> None:
+    overwrite(directory / "ballast", list(range(mebibytes * MIB // PAGE_BYTES)))
+
+
+@contextmanager
+def under_pgbench(host: Host) -> Iterator[None]:
+    """Run pgbench in `db` until the block or the task ends."""
+    command = ["exec", "-u", "postgres", "db", "pgbench", "-n", "--client=4", f"--time={TIMEOUT}"]
+    first = transactions(host)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(host.cli, *command, check=False, timeout=TIMEOUT)
+        try:
+            wait_until("pgbench to start", lambda: transactions(host) > first + 500)
+            yield
+        finally:
+            if host.powered:
+                host.cli("stop", "db", check=False)
+
+
+def transactions(host: Host) -> int:
+    """Commit a write in `db`, and return its transaction id."""
+    return int(sql(host, "db", "select txid_current() from pg_logical_emit_message(true, '', '')"))
 
 
 def sql(host: Host, job: str, statement: str) -> str:

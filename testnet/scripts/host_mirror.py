@@ -166,6 +166,16 @@ def reboot_without_replica(guest: Guest) -> None:
 def reset(guest: Guest) -> None:
     """Both copies lose their page cache at once."""
     guest.reboot("systemd-run sh -c 'sleep 2; echo b >/proc/sysrq-trigger'")
+
+    def primary() -> str:
+        mounted = "select(.replication.healthy) | .copies[] | select(.mirror.mounted) | .node"
+        # Until a copy is mounted, the agent may report the state from before the reset.
+        guest.run("grep -q /.mirror- /proc/mounts")
+        return guest.output(f"starling volume inspect ledger --json | jq -r '{mounted}'")
+
+    # The copy that is ahead becomes the primary, but the writer is tied to the guest.
+    if wait_until("a primary", primary, START_TIMEOUT, interval=2) != "guest":
+        guest.run("starling volume move ledger guest")
     check_volume(guest)
 
 

@@ -9,7 +9,8 @@ import pytest
 from ..common import run, wait_until
 from ..compose.steps import cut_power
 from ..hardware import disk_filled
-from ..replication.steps import signal_mirror
+from ..replication.disks import Canary
+from ..replication.steps import Volume, signal_mirror
 from ..volumes.steps import eventually
 from ..volumes.tree import MIB
 from .machines import restic_delayed
@@ -51,9 +52,12 @@ def slow_backup(cluster):
         yield backup
 
 
-def test_later_writes_do_not_reach_the_backup(cluster, repository):
+def test_damage_and_later_writes_do_not_reach_the_backup(cluster, repository):
     n2 = cluster.hosts[1]
     table, old = start_with_table(cluster, n2)
+    wait_for_copies(cluster, "ledger")
+    canary = Canary(Volume(cluster, "ledger"), n2)
+    canary.damage(n2)
     with slow_backup(cluster) as backup:
         assert "ext4" in snapshot_mounts(n2)
         new = overwrite(table)
@@ -62,7 +66,9 @@ def test_later_writes_do_not_reach_the_backup(cluster, repository):
     assert table.read_bytes() == new
     cluster.first.cli("volume", "verify", "ledger")
     cluster.first.cli("rm", "db")
-    assert (restore_copy(cluster, "ledger") / "table").read_bytes() == old
+    restored = restore_copy(cluster, "ledger")
+    assert (restored / "table").read_bytes() == old
+    assert (restored / canary.name).read_bytes() == canary.content
 
 
 def test_snapshot_without_space_fails_the_backup_and_no_write(cluster, repository):

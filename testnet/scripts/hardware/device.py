@@ -81,4 +81,5 @@ class Device(mfusepy.Operations):
 
 if __name__ == "__main__":
     options = {"raw_fi": True, "foreground": True, "nothreads": True, "allow_other": True}
-    mfusepy.FUSE(Device(sys.argv[1]), sys.argv[2], **options)
+    # Any `mount` on this machine asks for the attributes, and must not wait for a hung disk.
+    mfusepy.FUSE(Device(sys.argv[1]), sys.argv[2], attr_timeout=1 << 20, **options)

@@ -8,13 +8,16 @@ import random
 import time
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from ..cluster import Cluster, Setup, start_cluster
 from ..common import Failure, Report, apt_install, argument_parser, image_archive, run, run_main
-from ..common.hosts import power_off_together, wait_for_members
+from ..common.hosts import Host, power_off_together, wait_for_members
+from ..hardware import Hardware
 from .databases import Database, Postgres, Sqlite, clients
-from .faults import DECK, FAULTS, Round, log
+from .disks import Canary
+from .faults import DECK, FAULTS, FAULTY_HOSTS, NEED_HARDWARE, Round, log
 from .steps import mirror_logs, rescued
 
 IMAGES = ["postgres", "python"]
@@ -39,29 +42,35 @@ SETUP = Setup(install=_install, prepare=_load_images)
 def run_campaign(cluster: Cluster, kinds: Sequence[str], seed: int, copies: int = 2) -> None:
     databases = [Postgres(cluster), Sqlite(cluster)]
     for database in databases:
-        database.start(cluster.first, copies)
+        # Short enough for the longer faults to start a rebuild.
+        database.start(cluster.first, copies, "--rebuild-after=30s")
     with clients(databases, cluster.hosts):
-        _recover(cluster, databases)
-        # The image's entrypoint edits this file without syncing it.
-        cluster.first.cli("exec", Postgres.name, "sync", f"{Postgres.directory}/pg_hba.conf")
+        recover(cluster, databases)
+        Postgres.sync_settings(cluster.first)
+        canaries = {database: Canary(database.volume, cluster.first) for database in databases}
         for number, kind in enumerate(kinds, 1):
             started, choices = time.monotonic(), random.Random(f"{seed}/{number}")
             database = choices.choice(databases)
             roles = database.volume.wait_healthy()
             log(f"== {kind}: {database.name} on {roles.primary.name}, replica {roles.replica.name}")
-            FAULTS[kind](Round(database, roles, choices))
-            _recover(cluster, databases)
+            FAULTS[kind](Round(database, canaries[database], roles, choices))
+            recover(cluster, databases)
             if number % FAULTS_PER_COMPARISON == 0 or number == len(kinds):
                 for database in databases:
                     cluster.first.cli("volume", "verify", database.name)
+                    canaries[database].expect_served(database.volume.wait_healthy().primary)
             log(f"passed {number}: {kind} ({time.monotonic() - started:.1f} s)")
+    check_at_end(cluster, databases)
+
+
+def check_at_end(cluster: Cluster, databases: Sequence[Database]) -> None:
     for database in databases:
         database.check_integrity(database.volume.wait_healthy().primary)
         log(f"{database.name} acknowledged {len(database.acknowledged)} rows")
     _check_file_systems(cluster, databases)
 
 
-def _recover(cluster: Cluster, databases: Sequence[Database]) -> None:
+def recover(cluster: Cluster, databases: Sequence[Database]) -> None:
     wait_for_members(cluster.hosts)
     for database in databases:
         # Until a commit succeeds, the hosts may report the health from before the fault.
@@ -86,7 +95,7 @@ def _check_file_systems(cluster: Cluster, databases: Sequence[Database]) -> None
         host.up()
 
 
-def _report_failure(cluster: Cluster, logs: Path | None) -> None:
+def report_failure(cluster: Cluster, logs: Path | None) -> None:
     print(cluster.describe(), mirror_logs(cluster), sep="\n")
     for host in cluster.powered:
         for name in (Postgres.name, Sqlite.name):
@@ -116,13 +125,16 @@ def main() -> int:
     kinds: list[str] = []
     while len(kinds) < args.faults:
         kinds += order.sample(deck, len(deck))[: args.faults - len(kinds)]
+    setup = SETUP
+    if NEED_HARDWARE.intersection(kinds):
+        setup = replace(SETUP, hosts=[*[Hardware()] * FAULTY_HOSTS, Host])
     report = Report()
-    with start_cluster(args.starling, SETUP) as cluster, report.test("no commit is lost"):
+    with start_cluster(args.starling, setup) as cluster, report.test("no commit is lost"):
         try:
             run_campaign(cluster, kinds, seed, args.copies)
         except Failure as failure:
             log(f"failed: {failure}")
-            _report_failure(cluster, args.logs)
+            report_failure(cluster, args.logs)
             raise
         print(", ".join(f"{count} {kind}" for kind, count in Counter(kinds).most_common()))
     return report.finish()

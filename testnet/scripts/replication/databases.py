@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 from ..cluster import Cluster
-from ..common import Failure, expect, image_name, wait_until
+from ..common import Failure, expect, image_name, run, wait_until
 from ..common.hosts import Host
 from ..volumes.steps import RUN
 from .steps import TIMEOUT, Volume
@@ -35,6 +35,7 @@ class Database(ABC):
     port: int
     size: str
     directory: str
+    process: str
 
     def __init__(self, cluster: Cluster) -> None:
         self.volume = Volume(cluster, self.name)
@@ -52,8 +53,8 @@ class Database(ABC):
     @abstractmethod
     def check_integrity(self, host: Host) -> None: ...
 
-    def start(self, home: Host, copies: int) -> None:
-        self.volume.create(home, copies=copies, size=self.size)
+    def start(self, home: Host, copies: int, *volume_flags: str) -> None:
+        self.volume.create(home, *volume_flags, copies=copies, size=self.size)
         flags = ["-p", f"{self.port}:{self.port}", "-v", f"{self.name}:{self.directory}"]
         home.cli(*RUN, "-d", "--name", self.name, "--replicas", "1", *flags, *self.arguments())
 
@@ -65,6 +66,17 @@ class Database(ABC):
                     row = next(self._ids)
                     execute(f"insert into commits values ({row}, {PAYLOAD.format(row)})")
                     self.acknowledged.append((row, host))
+
+    def pids(self, host: Host) -> set[str]:
+        return set(run(*host.prefix, "pgrep", "--exact", self.process, check=False).stdout.split())
+
+    @contextmanager
+    def fenced(self, host: Host) -> Iterator[None]:
+        """The host must not acknowledge a commit that starts during the block."""
+        first = next(self._ids)
+        yield
+        rows = [row for row, server in self.acknowledged if row > first and server == host]
+        expect(f"rows that {host.name} acknowledged", rows, [])
 
     def wait_for_commit(self, avoiding: Host | None = None) -> Host:
         """Wait for a commit that starts after this call, and return the host that made it."""
@@ -110,6 +122,12 @@ class Postgres(Database):
     port = 5432
     size = "192M"
     directory = "/var/lib/postgresql/data"
+    process = "postgres"
+
+    @classmethod
+    def sync_settings(cls, host: Host) -> None:
+        """The image's entrypoint edits this file without syncing it."""
+        host.cli("exec", cls.name, "sync", f"{cls.directory}/pg_hba.conf")
 
     def arguments(self) -> list[str]:
         settings = ["--min_wal_size=32MB", "--max_wal_size=48MB", "--checkpoint_timeout=30s"]
@@ -155,6 +173,7 @@ class Sqlite(Database):
     port = 5433
     size = "64M"
     directory = "/data"
+    process = "python3"
 
     def arguments(self) -> list[str]:
         server = Path(__file__).with_name("sqlite_server.py").read_text()

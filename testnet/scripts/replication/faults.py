@@ -6,20 +6,35 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from ..common import Failure, run, wait_until
+from ..common import Failure, expect, run, wait_until
 from ..common.hosts import Host, partitioned, power_off_together
-from ..hardware import disk_filled
+from ..hardware import disk_filled, disk_slow, revert_disk, snapshot_disk
 from .databases import COMMIT_INTERVAL, Database
-from .steps import TIMEOUT, Roles, mirror_pids, signal_mirror
+from .disks import Canary, copies_hung
+from .steps import MIB, TIMEOUT, Roles, Volume, mirror_pids, signal_mirror
 
 # A resync of the ballast then takes four seconds, so a fault can interrupt it.
 BALLAST_MIB = 4
 RESYNC_RATE = "8mbit"
 PROMOTION_DELAY = 10
+# The hosts with `Hardware` disks, which cost CPU time. Each volume has a copy on one of them.
+FAULTY_HOSTS = 2
 
 
 def log(message: str) -> None:
     print(f"{time.strftime('%T')}  {message}", flush=True)
+
+
+def write_ballast(database: Database, primary: Host) -> None:
+    ballast = [f"of={database.directory}/ballast", "bs=1M", f"count={BALLAST_MIB}"]
+    primary.cli("exec", database.name, "dd", "if=/dev/urandom", *ballast, "conv=fsync")
+
+
+def wait_for_resync(replica: Host, received: int) -> None:
+    """Wait until the replica's traffic counter shows that a resync is in progress."""
+    wait_until(
+        "the resync", lambda: replica.received_bytes() > received + MIB, TIMEOUT, interval=0.2
+    )
 
 
 @dataclass(frozen=True)
@@ -27,6 +42,7 @@ class Round:
     """One fault, aimed at one database. It also hits the other's copies on the same hosts."""
 
     database: Database
+    canary: Canary
     roles: Roles
     random: random.Random
 
@@ -54,8 +70,12 @@ class Round:
             self.database.verify()
 
     def primary_partition(self) -> None:
-        with self._partitioned(self.roles.primary):
-            self.database.wait_for_commit(avoiding=self.roles.primary)
+        primary, database = self.roles.primary, self.database
+        pids = database.pids(primary)
+        expect(f"{primary.name} runs {database.name}", bool(pids), True)
+        with self._partitioned(primary), database.fenced(primary):
+            database.wait_for_commit(avoiding=primary)
+        wait_until("the old task to end", lambda: not pids & database.pids(primary), TIMEOUT)
 
     def short_partition(self) -> None:
         with self._partitioned(self.random.choice(self._hosts)):
@@ -99,6 +119,56 @@ class Round:
             self.killed_mirror()
             self._pause(1, 5)
 
+    def full_disk_in_resync(self) -> None:
+        replica = self.roles.replica
+        log(f"fill the disk of {replica.name}")
+        with disk_filled(replica):
+            with self._partitioned(replica):
+                write_ballast(self.database, self.roles.primary)
+            self._pause(1, 4)
+            self.database.wait_for_commit()
+
+    def damaged_block(self) -> None:
+        host = self._holder()
+        log(f"damage a block on {host.name}")
+        self.canary.damage(host, self.random.randrange(Canary.BLOCKS))
+        self._expect_repair()
+
+    def unreadable_block(self) -> None:
+        host = self._faulty_holder()
+        log(f"make a block unreadable on {host.name}")
+        self.canary.make_unreadable(host, self.random.randrange(Canary.BLOCKS))
+        self._expect_repair()
+
+    def slow_disk(self) -> None:
+        host = self._faulty_holder()
+        self._announce(f"slow down the disk of {host.name}")
+        with disk_slow(host, bytes_per_second=self.random.uniform(1, 4) * MIB):
+            write_ballast(self.database, self.roles.primary)
+            expect("the server", self.database.wait_for_commit().name, self.roles.primary.name)
+
+    def stalled_disk(self) -> None:
+        with self._hung(self._faulty_holder()):
+            self._pause(1, 10)
+
+    def hung_disk(self) -> None:
+        host = self._faulty_holder()
+        with self._hung(host):
+            self.database.wait_for_commit(avoiding=host)
+
+    def reverted_disk(self) -> None:
+        host, cluster = self.random.choice(self._hosts), self.database.volume.cluster
+        log(f"snapshot the disk of {host.name}")
+        snapshot = snapshot_disk(host)
+        self._pause(1, 3)
+        # A snapshot stalls the disk. The revert must not hit a volume's only in-sync copy.
+        self.database.wait_for_commit()
+        for name in cluster.volumes():
+            Volume(cluster, name).wait_healthy()
+        with self._powered_off(host):
+            revert_disk(host, snapshot)
+        snapshot.unlink()
+
     def killed_mirror(self) -> None:
         host = self._holder()
         self._announce(f"kill the mirror of {host.name}")
@@ -122,16 +192,10 @@ class Round:
     def during_resync(self) -> None:
         primary, replica, database = self.roles.primary, self.roles.replica, self.database
         with self._partitioned(replica):
-            ballast = [f"of={database.directory}/ballast", "bs=1M", f"count={BALLAST_MIB}"]
-            primary.cli("exec", database.name, "dd", "if=/dev/urandom", *ballast, "conv=fsync")
+            write_ballast(database, primary)
             replica.limit_download(RESYNC_RATE)
             received = replica.received_bytes()
-        wait_until(
-            "the resync",
-            lambda: replica.received_bytes() > received + (1 << 20),
-            TIMEOUT,
-            interval=0.2,
-        )
+        wait_for_resync(replica, received)
         self._pause(0, 2)
         self._interrupt(self._holder())
         replica.limit_download(None)
@@ -168,6 +232,27 @@ class Round:
             if host != self.roles.primary:
                 raise Failure(f"{host.name} committed without an in-sync copy")
         self.roles.primary.boot()
+
+    def _expect_repair(self) -> None:
+        """A read, a scrub or the recovery from a power cut is the first to meet the block."""
+        volume = self.database.volume
+        match self.random.choice(["read", "read", "scrub", "scrub", "blackout"]):
+            case "read":
+                self.canary.expect_served(self.roles.primary)
+            case "blackout":
+                self.blackout()
+                self.database.wait_for_commit()
+        roles = volume.wait_healthy()
+        roles.primary.cli("volume", "verify", volume.name)
+        for holder in (roles.primary, *roles.replicas):
+            self.canary.expect_stored(holder)
+
+    @contextmanager
+    def _hung(self, host: Host) -> Iterator[None]:
+        self._announce(f"hang the disk of {host.name}")
+        with copies_hung(self.database.volume.cluster, host):
+            yield
+        log(f"release the disk of {host.name}")
 
     def _interrupt(self, host: Host) -> None:
         match self.random.choice(["power", "partition", "mirror"]):
@@ -214,6 +299,10 @@ class Round:
     def _holder(self) -> Host:
         return self.random.choice([self.roles.primary, self.roles.replica])
 
+    def _faulty_holder(self) -> Host:
+        holders = [self.roles.primary, *self.roles.replicas]
+        return self.random.choice([host for host in holders if host.number <= FAULTY_HOSTS])
+
     def _pause(self, shortest: float, longest: float) -> None:
         time.sleep(self.random.uniform(shortest, longest))
 
@@ -232,6 +321,13 @@ WEIGHTS: dict[Callable[[Round], None], int] = {
     Round.failed_disk: 1,
     Round.write_errors: 1,
     Round.full_disk: 2,
+    Round.full_disk_in_resync: 1,
+    Round.damaged_block: 4,
+    Round.unreadable_block: 4,
+    Round.slow_disk: 2,
+    Round.stalled_disk: 1,
+    Round.hung_disk: 1,
+    Round.reverted_disk: 2,
     Round.killed_mirror: 3,
     Round.paused_mirror: 1,
     Round.killed_agent: 1,
@@ -242,3 +338,4 @@ WEIGHTS: dict[Callable[[Round], None], int] = {
 }
 FAULTS = {fault.__name__: fault for fault in WEIGHTS}
 DECK = [fault.__name__ for fault, weight in WEIGHTS.items() for _ in range(weight)]
+NEED_HARDWARE = {"unreadable_block", "slow_disk", "stalled_disk", "hung_disk"}

@@ -15,6 +15,7 @@ MIB = 1 << 20
 TIMEOUT = 90
 MIRROR = "starling-mirror"
 LOG_LINES = 30
+QUICK_REBUILD = "--rebuild-after=10s"
 
 
 @dataclass(frozen=True)
@@ -91,10 +92,19 @@ class Volume:
         )
         return Roles(primaries[0], replicas, spares)
 
+    def mirror(self, host: Host) -> dict[str, Any]:
+        """Return what the host reports about its own copy."""
+        (copy,) = (copy for copy in self.view(host)["copies"] if copy["node"] == host.name)
+        return dict(copy["mirror"])
+
     def image(self, host: Host) -> Path:
         """Return the image's path as the host sees it."""
-        (copy,) = (copy for copy in self.view(host)["copies"] if copy["node"] == host.name)
-        return host.data / str(copy["mirror"]["image"])
+        return host.data / str(self.mirror(host)["image"])
+
+    def files(self, primary: Host) -> Path:
+        """Return the path by which this process reaches the mounted volume's files."""
+        mirror_id = self.image(primary).parent.name
+        return primary.path(primary.data / f"run/volumes/.mirror-{mirror_id}/data")
 
 
 def _states(view: dict[str, Any]) -> dict[str, str]:
@@ -120,6 +130,15 @@ class Service:
         """Return a value that changes when the task restarts: its start time."""
         return self.shell(host, "cut -d' ' -f22 /proc/1/stat")
 
+    def wait_for_host(self, cluster: Cluster) -> Host:
+        """Return the host that runs the task. After a power cut, that can be either copy's."""
+
+        def running() -> Host | None:
+            name = self.shell(cluster.powered[0], "echo $STARLING_NODE").strip()
+            return next((host for host in cluster.powered if host.name == name), None)
+
+        return wait_until(f"{self.name} to run", running, TIMEOUT)
+
     def expect_on(self, host: Host) -> None:
         """Wait for the task to run on this host. It must have every row, and accept another."""
 
@@ -132,10 +151,42 @@ class Service:
         self.commit(host)
 
 
-def serve(volume: Volume, home: Host, *flags: str) -> Service:
+class Ticker:
+    """Observes a host's only task, which runs `SCRIPT`. It works while the task is frozen."""
+
+    SCRIPT = f"""
+        touch /tmp/ticks /tmp/acks
+        while sleep 0.2; do echo >>/tmp/ticks; done &
+        while sleep 0.2; do {record("writes")}; echo >>/tmp/acks; done &
+        :"""
+
+    def __init__(self, host: Host) -> None:
+        (pid,) = wait_until("the task", lambda: host.processes("sleep", "1d"))
+        self._process = host.path(Path("/proc", pid))
+        self.wait_for_write()
+
+    def ticks(self) -> int:
+        """Count the iterations of a loop that does not use the volume."""
+        return (self._process / "root/tmp/ticks").stat().st_size
+
+    def writes(self) -> int:
+        """Count the acknowledged writes. The first failed write ends them."""
+        return (self._process / "root/tmp/acks").stat().st_size
+
+    def wait_for_write(self) -> None:
+        count = self.writes()
+        wait_until("a synced write", lambda: self.writes() > count + 1, TIMEOUT)
+
+    def wait_for_exit(self) -> None:
+        wait_until("the old task to end", lambda: not self._process.exists(), TIMEOUT)
+
+
+def serve(volume: Volume, home: Host, *flags: str, on_start: str = ":") -> Service:
     """Start a service, which must follow the volume to `home`, and commit a row."""
     service = Service()
-    start_service(volume.cluster, service.name, "-v", f"{volume.name}:/data", *flags)
+    start_service(
+        volume.cluster, service.name, "-v", f"{volume.name}:/data", *flags, on_start=on_start
+    )
     service.expect_on(home)
     return service
 

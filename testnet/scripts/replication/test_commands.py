@@ -1,12 +1,11 @@
 """Handover, conversion, verification and rescue."""
 
-import os
-
 import pytest
 
 from ..common import wait_until
 from ..common.hosts import power_off_together
 from ..volumes.steps import create_volume, eventually, expect_copies, expect_error, run_batch
+from .disks import Canary
 from .steps import MIB, TIMEOUT, Volume, rescued, serve
 
 
@@ -48,6 +47,7 @@ def _expect_no_images(cluster):
         "--copies=2 --size=1M",
         "--copies=2 --size=100G",
         "--copies=2 --size=64M --min-copies=3",
+        "--copies=2 --size=64M --rebuild-after=9s",
     ],
 )
 def test_refused_create_leaves_nothing(cluster, flags):
@@ -87,6 +87,8 @@ def test_two_volumes_of_a_job_drain_together(cluster):
     service.shell(n1, "echo kept >/wal/file")
     n1.cli("node", "drain", n1.name)
     wait_until("the task to move", lambda: set(n1.running_on("db")) - {n1.name}, TIMEOUT)
+    # A replica on a drained node gives no automatic failover.
+    n1.cli("node", "uncordon", n1.name)
     primary = data.wait_healthy().primary
     wal.wait_healthy(primary)
     service.expect_on(primary)
@@ -145,28 +147,30 @@ def test_change_number_of_copies(cluster):
         service.expect_on(cluster.first)
 
 
-def test_verify_finds_corruption(cluster):
+def test_verify_repairs_each_copy(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
-    marker = os.urandom(16).hex()
-    service.shell(roles.primary, f"echo {marker} >/data/file; sync /data/file")
+    canary, holders = Canary(volume, roles.primary), [roles.primary, roles.replica]
     roles.spare.cli("volume", "verify", "data")
 
-    with roles.replica.path(volume.image(roles.replica)).open("r+b", buffering=0) as image:
-        image.seek(image.read().index(marker.encode()))
-        image.write(b"!")
-        os.fsync(image.fileno())
-    expect_error(roles.spare, "copies_differ", "volume", "verify", "data")
-    volume.wait_state(roles.replica, "diverged", seen_by=roles.spare)
+    def counts():
+        keys = ("repaired_blocks", "damaged_blocks", "conflicting_blocks")
+        return [[volume.mirror(host)[key] for key in keys] for host in holders]
+
+    for block, host in enumerate(holders):
+        canary.expect_stored(host)
+        canary.damage(host, block)
+    roles.spare.cli("volume", "verify", "data")
+    for host in holders:
+        canary.expect_stored(host)
+    eventually("the block counts", counts, [[1, 0, 0]] * 2)
+    assert volume.wait_healthy() == roles
     service.commit(roles.primary)
 
-    roles.spare.cli("volume", "rm", "data", "--node", roles.replica.name)
-    rebuilt = volume.wait_healthy().replica
-    roles.spare.cli("volume", "verify", "data")
-    roles.spare.cli("volume", "move", "data", rebuilt.name)
-    service.expect_on(rebuilt)
-    assert service.shell(rebuilt, "cat /data/file").strip() == marker
+    roles.spare.cli("volume", "move", "data", roles.replica.name)
+    service.expect_on(roles.replica)
+    canary.expect_served(roles.replica)
 
 
 def test_rescue_with_loop_mount(cluster):

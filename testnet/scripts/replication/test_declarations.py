@@ -11,6 +11,7 @@ JOB_FILE = f"""
 [volumes.data]
 copies = 2
 size = "64M"
+rebuild_after = "2m"
 
 [db]
 image = "{BUSYBOX}"
@@ -57,6 +58,7 @@ def test_job_file(cluster):
     cluster.first.cli("plan", file)
     assert cluster.volumes() == {}
     _deploy_move_and_redeploy(Volume(cluster), "deploy", file)
+    assert Volume(cluster).view()["replication"]["rebuild_after_s"] == 120
 
 
 def test_compose(cluster):

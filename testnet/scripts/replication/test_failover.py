@@ -1,14 +1,16 @@
 """Three hosts lose a node, an agent or a mirror."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 
-from ..common import wait_until
+from ..common import run, wait_until
 from ..common.hosts import partitioned, power_off_together
 from ..common.images import busybox_layer
 from ..hardware import disk_filled
+from ..operations.steps import kill_agent
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -21,7 +23,17 @@ from ..volumes.steps import (
     start_service,
 )
 from .faults import PROMOTION_DELAY
-from .steps import MIB, TIMEOUT, Service, Volume, mirror_pids, serve, signal_mirror
+from .steps import (
+    MIB,
+    QUICK_REBUILD,
+    TIMEOUT,
+    Service,
+    Ticker,
+    Volume,
+    mirror_pids,
+    serve,
+    signal_mirror,
+)
 
 
 def test_failover_and_return(cluster):
@@ -82,18 +94,58 @@ def test_failover_is_reported_only_once_the_replica_has_the_image(cluster, job):
 def test_partitioned_primary_is_fenced(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
-    service = serve(volume, roles.primary)
-    with partitioned(roles.primary):
-        write = roles.primary.cli("exec", "db", "sh", "-ec", record("rows"), check=False)
-        assert write.returncode != 0
+    service = serve(volume, roles.primary, on_start=Ticker.SCRIPT)
+    ticker = Ticker(roles.primary)
+    with ThreadPoolExecutor() as pool, partitioned(roles.primary):
+        writes = ticker.writes()
+        command = ["exec", "db", "sh", "-ec", record("rows")]
+        write = pool.submit(roles.primary.cli, *command, check=False)
+        volume.wait_state(roles.replica, "primary")
+        ticks = ticker.ticks()
         service.expect_on(roles.replica)
-        assert not roles.primary.processes("sleep", "1d")
+        time.sleep(1)
+        assert ticker.ticks() == ticks
+        # The task may not yet have counted a write that completed just before the partition.
+        assert ticker.writes() <= writes + 1
+    assert write.result().returncode != 0
+    ticker.wait_for_exit()
     service.expect_on(volume.wait_healthy().primary)
+
+
+def test_task_resumes_after_a_lapsed_lease(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary, on_start=Ticker.SCRIPT)
+    task, ticker = service.task(roles.primary), Ticker(roles.primary)
+    with partitioned(roles.replica), partitioned(roles.primary):
+        time.sleep(PROMOTION_DELAY + 2)
+        progress = ticker.ticks(), ticker.writes()
+        time.sleep(3)
+        assert (ticker.ticks(), ticker.writes()) == progress
+    ticker.wait_for_write()
+    volume.wait_healthy(roles.primary)
+    service.expect_on(roles.primary)
+    assert service.task(roles.primary) == task
+
+
+def test_volume_leaves_a_dead_agent_once_its_task_has_ended(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service = serve(volume, roles.primary)
+    kill_agent(roles.primary)
+    run(*roles.primary.prefix, "kill", *roles.primary.processes("sleep", "1d"))
+    volume.wait_state(roles.replica, "primary")
+    service.expect_on(roles.replica)
+    roles.primary.up()
+    volume.wait_healthy(roles.replica)
 
 
 def test_lost_copy_is_rebuilt(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
+    assert volume.view()["replication"]["rebuild_after_s"] == 300
+    roles.primary.cli("volume", "update", volume.name, QUICK_REBUILD)
+    assert volume.view()["replication"]["rebuild_after_s"] == 10
     service = serve(volume, roles.primary)
     task = service.task(roles.primary)
     roles.replica.power_off()
@@ -125,9 +177,9 @@ def test_two_volumes_of_a_job_fail_over_together(cluster):
     n1, n2, n3 = cluster.hosts
     data, wal = Volume(cluster), Volume(cluster, "wal")
     with cluster.cordoned(n3):
-        data.create(n1)
+        data.create(n1, QUICK_REBUILD)
     with cluster.cordoned(n2):
-        wal.create(n1)
+        wal.create(n1, QUICK_REBUILD)
     service = serve(data, n1, "-v", "wal:/wal")
     service.shell(n1, "echo kept >/wal/file; sync /wal/file /wal")
     data.wait_healthy()
@@ -178,7 +230,7 @@ def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
 
 def test_primary_without_capacity_hands_over(cluster):
     volume = Volume(cluster)
-    roles = volume.create(cluster.first)
+    roles = volume.create(cluster.first, QUICK_REBUILD)
     service = serve(volume, roles.primary, "--cpus=4")
     crowded = f"--constraint=node.hostname=={roles.replica.name}"
     start_service(cluster, "other", "--cpus=5", crowded)
@@ -209,6 +261,7 @@ def test_warning_for_a_job_that_waits_for_its_node(cluster):
     volume = Volume(cluster)
     serve(volume, volume.create(cluster.first).primary, "--on-loss=wait")
     eventually("a problem", lambda: "db" in str(volume.view()["replication"]["problems"]), True)
+    assert not volume.view()["replication"]["automatic_failover"]
 
 
 def _lose_last_in_sync_copy(volume, *flags):

@@ -4,9 +4,10 @@ import time
 
 import pytest
 
+from ..common.hosts import power_off_together
 from ..hardware import revert_disk, snapshot_disk
 from .faults import PROMOTION_DELAY
-from .steps import Volume, serve
+from .steps import Volume, rescued, serve
 
 # The primary no longer tracks a write of this age, in any release.
 FORGOTTEN_AFTER = 65
@@ -62,15 +63,39 @@ def test_reverted_replica_is_not_promoted(cluster):
     roles.spare.cli("volume", "verify", volume.name)
 
 
-def test_reverted_primary_gets_every_write(cluster):
+@pytest.mark.parametrize("seconds", [1, STAMPED_AFTER], ids=["one_write", "stamped"])
+def test_reverted_primary_gets_every_write(cluster, seconds):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
     snapshot = snapshot_disk(roles.primary)
-    commit_for(STAMPED_AFTER, service, roles.primary)
+    commit_for(seconds, service, roles.primary)
     revert_disk(roles.primary, snapshot)
     roles.primary.boot()
     service.expect_on(roles.replica)
     volume.wait_healthy(roles.replica)
     roles.spare.cli("volume", "move", volume.name, roles.primary.name)
     service.expect_on(roles.primary)
+
+
+def test_reverted_majority_keeps_the_late_copy(cluster):
+    volume = Volume(cluster)
+    roles = volume.create(cluster.first)
+    service, image = serve(volume, roles.primary), volume.image(roles.replica)
+    snapshots = {host: snapshot_disk(host) for host in (roles.primary, roles.spare)}
+    service.commit(roles.primary)
+    service.commit(roles.primary)
+    power_off_together(cluster.hosts)
+    for host, snapshot in snapshots.items():
+        revert_disk(host, snapshot)
+        host.boot()
+    acknowledged, service.rows = service.rows, service.rows[:1]
+    service.expect_on(roles.primary)
+    # The reverted copy ends up with more writes than the complete one.
+    commit_for(STAMPED_AFTER, service, roles.primary)
+
+    roles.replica.boot()
+    volume.wait_state(roles.replica, "diverged", seen_by=roles.primary)
+    service.expect_on(roles.primary)
+    with rescued(roles.replica, image) as files:
+        assert (files / "rows").read_text().split() == acknowledged

@@ -127,6 +127,32 @@ def test_interrupted_resync_leaves_earlier_state(cluster):
     service.expect_on(n2)
 
 
+def test_resync_resumes_and_skips_free_space(cluster):
+    n1, n2 = cluster.hosts
+    volume = Volume(cluster)
+    volume.create(n1, size="128M")
+    service = serve(volume, n1)
+    with partitioned(n2):
+        service.shell(n1, f"{BALLAST}; cd /data; cp ballast deleted; sync deleted")
+        service.shell(n1, "rm /data/deleted; sync -f /data")
+        digest = service.shell(n1, "md5sum /data/ballast")
+        n2.limit_download("48mbit")
+        received = n2.received_bytes()
+    wait_until("half of the data", lambda: n2.received_bytes() > received + 24 * MIB, interval=0.1)
+    volume.wait_state(n2, "syncing", seen_by=n1)
+    with partitioned(n2):
+        volume.wait_state(n2, "stale", seen_by=n1)
+        n2.limit_download(None)
+    service.expect_on(volume.wait_healthy(n1).primary)
+    # Starting over would take 64 MiB, and sending the deleted file 80 MiB.
+    assert n2.received_bytes() - received < 58 * MIB
+    for host in cluster.hosts:
+        assert host.path(volume.image(host)).stat().st_blocks * 512 >= 128 * MIB
+    n1.cli("volume", "move", "data", n2.name)
+    service.expect_on(n2)
+    assert service.shell(n2, "md5sum /data/ballast") == digest
+
+
 def test_incomplete_copy_is_not_promoted(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
