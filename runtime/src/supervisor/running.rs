@@ -357,15 +357,15 @@ impl Running<'_> {
             }
             Command::Deadline { boot_ns } => self.alarm.set(boot_ns).map_err(|e| e.to_string())?,
             Command::Pause => {
-                self.group.freeze(true).map_err(|error| error.to_string())?;
-                self.fate.is_paused = true;
+                self.freeze()?;
                 self.fate.snapshot.iter_mut().for_each(|(_, stays)| *stays = true);
             }
             Command::BeginSnapshot { limit_ms } => {
                 let stays = self.fate.snapshot.map_or(self.fate.is_paused, |(_, stays)| stays);
-                self.obey(Command::Pause)?;
-                self.fate.snapshot =
-                    Some((Instant::now() + Duration::from_millis(limit_ms).min(GRACE_MAX), stays));
+                let frozen = self.freeze();
+                let until = Instant::now() + Duration::from_millis(limit_ms).min(GRACE_MAX);
+                self.fate.snapshot = self.fate.is_paused.then_some((until, stays));
+                frozen?;
             }
             Command::EndSnapshot => self.end_snapshot()?,
             Command::Resume => self.thaw()?,
@@ -418,6 +418,14 @@ impl Running<'_> {
         // A stopped process hears nothing until it goes on, nor does a frozen one.
         let _ = kill_process_group(self.task, Signal::CONT);
         let _ = self.thaw();
+    }
+
+    /// After a timeout it counts as paused too: a process that waits for I/O freezes when that ends.
+    fn freeze(&mut self) -> Result<(), String> {
+        let result = self.group.freeze(true);
+        let error = result.as_ref().err().map(std::io::Error::kind);
+        self.fate.is_paused |= error.is_none_or(|kind| kind == std::io::ErrorKind::TimedOut);
+        result.map_err(|error| error.to_string())
     }
 
     fn end_snapshot(&mut self) -> Result<(), String> {
