@@ -185,6 +185,12 @@ pub(crate) enum Command {
         after_help = "Example:\n  testnet chaos-mirror --faults 300 --seed 1"
     )]
     ChaosMirror(Script),
+    /// Upgrade the nodes of a replicated volume from an earlier release, under writes
+    #[command(
+        disable_help_flag = true,
+        after_help = "Example:\n  testnet upgrade-mirror --old ./starling-0.2.0"
+    )]
+    UpgradeMirror(Script),
     /// Test replicated volumes on hosts that lose power
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet replication failover")]
     Replication(Script),

@@ -65,6 +65,8 @@ pub enum Kind {
     VolumeFrame,
     /// A frame between the mirrors of a replicated volume.
     MirrorFrame,
+    /// A record of a mirror's write-intent log.
+    MirrorIntent,
     /// A JSON job request.
     JobRequest,
     /// A TOML or JSON job file.
@@ -153,6 +155,7 @@ impl Input {
             Kind::Dnsmasq,
             Kind::VolumeFrame,
             Kind::MirrorFrame,
+            Kind::MirrorIntent,
             Kind::JobRequest,
             Kind::JobFile,
             Kind::Submission,
@@ -198,6 +201,7 @@ impl Kind {
             Self::Dnsmasq => "dnsmasq",
             Self::VolumeFrame => "volume-frame",
             Self::MirrorFrame => "mirror-frame",
+            Self::MirrorIntent => "mirror-intent",
             Self::JobRequest => "job-request",
             Self::JobFile => "job-file",
             Self::Submission => "submission",
@@ -253,6 +257,7 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Xtables => parsers::xtables(bytes),
         Kind::VolumeFrame => parsers::frame(bytes, runtime::volume::reencode_frame),
         Kind::MirrorFrame => parsers::frame(bytes, mirror::reencode_frame),
+        Kind::MirrorIntent => parsers::frame(bytes, mirror::reencode_intent),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),

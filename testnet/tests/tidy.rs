@@ -16,7 +16,7 @@ const GRAPH: [(&str, &str, &[&str]); 13] = [
     ("node/workspace-hack", "workspace-hack", &[]),
     ("node/mirror/core", "mirror-core", &[]),
     ("node/mirror", "mirror", &["gossip-core", "mirror-core", "runtime"]),
-    ("testnet/mirror", "mirror-model", &["mirror-core"]),
+    ("testnet/mirror", "mirror-model", &["gossip-core", "mirror", "mirror-core"]),
     ("gossip/core", "gossip-core", &[]),
     ("gossip", "gossip", &["gossip-core"]),
     ("node/core", "starling-core", &["gossip-core"]),

@@ -73,6 +73,8 @@ pub struct Options {
     pub capacity_memory: Option<u64>,
     /// Take jobs that could take this host over.
     pub trust_jobs: bool,
+    /// Keep no copies of replicated volumes.
+    pub witness: bool,
     /// Look for members on this network by multicast DNS.
     pub mdns: bool,
     /// Bytes a second to be sent of images; without a budget if not said.
@@ -266,6 +268,7 @@ async fn start_behind(
         commit: Some(options.commit.to_owned()),
         enforces_limits: host::enforces_limits(&cgroups),
         trusts_jobs: options.trust_jobs,
+        witness: options.witness,
         disk_bytes: images::offered_disk(&options.data),
         // The core goes on with the labels that it had, and all else that was said of it.
         ..NodeCard::of(options.name.clone(), gossip.chain.clone())

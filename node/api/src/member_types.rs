@@ -32,6 +32,9 @@ pub struct NodeDetail {
     pub chain: Vec<NodeName>,
     /// Whether it trusts jobs with itself.
     pub trusts_jobs: bool,
+    /// Whether it votes for replicated volumes, but keeps no copies.
+    #[serde(default)]
+    pub witness: bool,
     /// Its end of the connection to the node that answers, as a multiaddr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_at: Option<String>,

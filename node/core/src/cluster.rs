@@ -184,6 +184,11 @@ impl Cluster {
         *node != self.me && (self.liveness.is_lost(node) || self.state.is_out(node))
     }
 
+    /// Whether a task no longer counts: its node is gone, or has lost its replicated volume.
+    pub(crate) fn is_claim_lost(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
+        self.is_lost(node) || crate::policy::volumes::mirrors::is_fenced(self, node, claim)
+    }
+
     /// How long a node has been silent.
     pub(crate) fn silence(&self, node: &NodeId, now: Moment) -> Option<Duration> {
         if *node == self.me { Some(Duration::ZERO) } else { self.liveness.silence(node, now) }

@@ -6,6 +6,7 @@ pub(crate) mod admission;
 pub(crate) mod affinity;
 pub(crate) mod budgets;
 pub(crate) mod dependencies;
+pub(crate) mod eligibility;
 pub(crate) mod feasibility;
 pub(crate) mod job_status;
 pub(crate) mod network;

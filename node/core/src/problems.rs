@@ -93,6 +93,7 @@ codes! {
     RolloutStuck "rollout_stuck" Warning 15,
     ScheduledRunFailed "scheduled_run_failed" Warning 0,
     DiskFilling "disk_filling" Warning 0,
+    DiskFailing "disk_failing" Warning 0,
     VolumeDegraded "volume_degraded" Warning 15,
     VolumeFilling "volume_filling" Warning 0,
     BackupFailed "backup_failed" Warning 0,

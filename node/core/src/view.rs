@@ -410,7 +410,8 @@ impl View<'_> {
                 continue;
             }
             let mine = |(node, claim): &(&NodeId, &Claim)| {
-                (is_service || claim.generation == generation) && !self.cluster.is_lost(node)
+                (is_service || claim.generation == generation)
+                    && !self.cluster.is_claim_lost(node, claim)
             };
             let waits = |claim: &Claim| matches!(claim.state, ClaimState::Waiting { .. });
             let mut claims = self.cluster.state().claims(&slot).filter(mine);
@@ -479,7 +480,7 @@ impl View<'_> {
         };
         view.state = state;
         view.detail = detail;
-        if self.cluster.is_lost(&node) {
+        if self.cluster.is_claim_lost(&node, claim) {
             view.state = TaskState::Lost;
             let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
                 "; waiting for it to return"
@@ -488,6 +489,7 @@ impl View<'_> {
             };
             view.detail = match volumes::required_home(self.cluster, slot) {
                 Some(home) if home == node => volumes::wait_reason(self.cluster, slot, &home),
+                _ if !self.cluster.is_lost(&node) => "its volume has failed over".to_owned(),
                 _ => format!("{} is unreachable{waits}", view.node_name),
             };
             view.health = None;

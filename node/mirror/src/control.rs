@@ -42,6 +42,9 @@ pub struct VolumePlan {
     pub size: u64,
     /// It applies only while this node is the primary of that term.
     pub goal: Option<(Term, Goal)>,
+    /// The main processes of the tasks that use it here, if all are known.
+    #[serde(default)]
+    pub tasks: Option<BTreeSet<i32>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,7 +84,10 @@ pub struct VolumeStatus {
     /// The image is in the middle of a resync, and is no valid file system.
     pub is_incomplete: bool,
     pub may_serve: bool,
+    /// An export without a lease holds its I/O.
     pub is_exported: bool,
+    pub is_scrubbing: bool,
+    pub damage: gossip_core::mirror::Damage,
     /// For how many milliseconds each peer has been silent. It lacks those that were never heard.
     pub silence: BTreeMap<NodeId, u64>,
     pub links: BTreeMap<NodeId, LinkStatus>,
@@ -96,7 +102,9 @@ pub struct LinkStatus {
     pub is_current: bool,
     /// Set during a resync.
     pub percent: Option<u8>,
-    /// Set from a request to verify until the copies have proved equal.
+    /// Set from a request to verify until the copies are scrubbed and equal.
     pub is_verifying: bool,
+    /// The blocks that differed since that request, although no checksum said which was right.
+    pub conflicts: u64,
     pub error: Option<String>,
 }

@@ -1,8 +1,13 @@
-//! The daemon's process: it opens volumes, and serves the agent and the other members.
+//! The daemon's process: it runs a [`Node`] on this machine, and serves the agent.
 //!
 //! It closes standard output once it listens, or writes there why it cannot.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod channel;
+mod device;
+mod log;
+pub(crate) mod system;
+mod unattended;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -13,40 +18,25 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use mirror_core::Input;
-use tracing::Level;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
-
-use crate::channel::Channel;
+use self::channel::Channel;
+use self::system::{System, block_on};
+use self::unattended::Unattended;
 use crate::control::Request;
-use crate::frames::{Hello, read_value, write_value};
-use crate::peers::{Envelope, IDLE_FOR, Peers};
+use crate::frames::{read_value, write_value};
 use crate::store::or_absent;
-use crate::volume::Volume;
-use crate::{Config, Plan, Status, Store, VolumeStatus, device, locked, replica};
+use crate::{Config, Export, Node, Plan, SnapshotExport, Status, Store, locked};
 
-/// Longer than a promotion takes, so that a failing disk does not stay the primary.
-const REOPEN_AFTER: Duration = Duration::from_secs(20);
+const REQUEST_WITHIN: Duration = Duration::from_secs(15);
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
 /// Connections that have not authenticated yet.
 const HANDSHAKES_MAX: usize = 128;
-const UNATTENDED_MS: u64 = 60_000;
 const PAUSE: Duration = Duration::from_millis(50);
 
 struct Daemon {
     store: Store,
-    peers: Arc<Peers>,
-    volumes: Mutex<Volumes>,
-}
-
-#[derive(Default)]
-struct Volumes {
-    planned: BTreeSet<u64>,
-    /// When the agent last sent a plan, or was last missed.
-    attended: mirror_core::Millis,
-    /// An error says when and why it could not be opened.
-    opened: BTreeMap<u64, Result<Arc<Volume>, (Instant, String)>>,
+    config: Config,
+    node: Arc<Node>,
+    unattended: Mutex<Unattended>,
 }
 
 /// Runs the daemon for the runtime in `directory`. The process must have no other thread.
@@ -57,18 +47,10 @@ pub fn daemon_main(directory: &Path) -> ExitCode {
 }
 
 fn run(directory: &Path) -> io::Result<()> {
-    let config: Config = read_value(&mut io::stdin().lock())?;
+    let config: Config = read_value(&mut io::stdin())?;
     if !runtime::daemonize(directory, c"starling-mirror")? {
         return Ok(());
     }
-    let log = tracing_subscriber::fmt::layer()
-        .with_ansi(false)
-        .log_internal_errors(false)
-        .with_writer(io::stderr);
-    tracing_subscriber::registry()
-        .with(log)
-        .with(tracing_subscriber::filter::Targets::new().with_target("mirror", Level::INFO))
-        .init();
     runtime::share_heaps();
     // Each FUSE thread has a buffer of 16 MiB, of which it uses 512 KiB.
     runtime::map_large_allocations(4 << 20);
@@ -76,6 +58,7 @@ fn run(directory: &Path) -> io::Result<()> {
     // Reclaim must not wait for the writes that this process carries out. Both need CAP_SYS_RESOURCE.
     let _not_permitted = rustix::process::configure_io_flusher_behavior(true);
     let _not_permitted = fs::write("/proc/self/oom_score_adj", "-1000");
+    log::init();
     let store = Store::new(directory);
     let root = File::open(store.root())?;
     // The previous daemon may still be exiting.
@@ -87,7 +70,9 @@ fn run(directory: &Path) -> io::Result<()> {
         or_absent(fs::remove_file(&path)).and_then(|()| UnixListener::bind(path))
     })?;
     rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
-    let daemon = Daemon { store, peers: Peers::new(config).into(), volumes: Mutex::default() };
+    let host = Arc::new(System::new(&store.root(), Some(config.clone()))?);
+    let node = Node::start(host, config.node, store.root());
+    let daemon = Daemon { store, config, node, unattended: Unattended::new().into() };
     std::thread::scope(|scope| {
         scope.spawn(|| daemon.accept_members(&members));
         scope.spawn(|| {
@@ -97,7 +82,7 @@ fn run(directory: &Path) -> io::Result<()> {
         });
         while root.metadata().is_ok_and(|found| found.nlink() > 0) {
             std::thread::sleep(Duration::from_secs(1));
-            daemon.release_unattended();
+            locked(&daemon.unattended).step(&daemon.node, &daemon.store);
         }
         std::process::exit(0)
     })
@@ -114,29 +99,6 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 impl Daemon {
-    /// Opens a planned volume, also one of which this node has no state yet.
-    fn volume(&self, id: u64) -> io::Result<Arc<Volume>> {
-        let mut volumes = locked(&self.volumes);
-        let failure = match volumes.opened.get(&id) {
-            Some(Ok(volume)) if volume.closed.get().is_none() => return Ok(Arc::clone(volume)),
-            Some(Ok(volume)) => volume.closed.get(),
-            Some(Err(failure)) => Some(failure),
-            None => None,
-        };
-        if let Some((_, reason)) = failure.filter(|(at, _)| at.elapsed() < REOPEN_AFTER) {
-            return Err(io::Error::other(reason.clone()));
-        }
-        if !volumes.planned.contains(&id) {
-            return Err(io::Error::other("it does not know the volume yet"));
-        }
-        let opened = Volume::open(id, self.store.directory(id), &self.peers);
-        volumes.opened.insert(
-            id,
-            opened.as_ref().cloned().map_err(|error| (Instant::now(), error.to_string())),
-        );
-        opened
-    }
-
     fn accept_members(&self, listener: &TcpListener) {
         let handshakes = Arc::new(());
         std::thread::scope(|scope| {
@@ -154,107 +116,52 @@ impl Daemon {
     }
 
     fn serve_member(&self, stream: TcpStream, handshake: Arc<()>) -> io::Result<()> {
-        let (node, mut channel) =
-            Channel::accept(stream, &self.peers.config, |key| self.peers.identify(key))?;
-        let hello = read_value(&mut channel.input)?;
-        drop(handshake);
-        if let Hello::Blocks { volume, term, size, greeting } = hello {
-            return replica::serve(self.volume(volume), (node, term), size, greeting, channel);
-        }
-        channel.socket.0.set_read_timeout(Some(2 * IDLE_FOR))?;
-        loop {
-            let (id, message): Envelope = read_value(&mut channel.input)?;
-            if !self.peers.is_member(&node) {
-                return Ok(());
-            }
-            let _closed =
-                self.volume(id).and_then(|volume| volume.input(Input::Message(node, message)));
-        }
+        let (peer, channel) = Channel::accept(stream, &self.config, |key| self.node.identify(key))?;
+        block_on(self.node.serve(peer, channel.into(), handshake))
     }
 
     fn serve_agent(&self, mut stream: UnixStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(IDLE_FOR))?;
-        let result = read_value(&mut stream).and_then(|request| self.perform(request));
+        stream.set_read_timeout(Some(REQUEST_WITHIN))?;
+        let result = read_value(&mut stream).and_then(|request| block_on(self.perform(request)));
         write_value(&mut stream, &result.map(|()| self.status()).map_err(|error| error.to_string()))
     }
 
-    fn perform(&self, request: Request) -> io::Result<()> {
+    async fn perform(&self, request: Request) -> io::Result<()> {
+        let volume = |id| self.node.volume(id);
         match request {
-            Request::Apply(plan) => self.apply(plan),
-            Request::Export(id, name) => {
-                device::export(&self.volume(id)?, &self.store.directory(id).join(name))?
-            }
+            Request::Apply(plan) => self.apply(plan).await,
+            Request::Export(id, name) => device::serve(
+                Export::begin(volume(id).await?)?,
+                &self.store.directory(id).join(name),
+            )?,
             Request::Snapshot(id, name) => device::serve(
-                self.volume(id)?.begin_snapshot()?,
+                SnapshotExport::begin(volume(id).await?).await?,
                 &self.store.snapshot_directory(id).join(name),
             )?,
-            Request::CheckSnapshot(id) => self.volume(id)?.snapshot()?.check()?,
-            Request::Promote(id) => self.volume(id)?.promote()?,
-            Request::Verify(id) => self.volume(id)?.verify()?,
-            Request::Discard(id) => {
-                self.volume(id)?.discard()?;
-                locked(&self.volumes).opened.remove(&id);
-            }
+            Request::CheckSnapshot(id) => volume(id).await?.snapshot()?.check().await?,
+            Request::Promote(id) => volume(id).await?.promote().await?,
+            Request::Verify(id) => volume(id).await?.verify()?,
+            Request::Discard(id) => self.node.discard(id).await?,
             Request::Quit { hands_over } => self.quit(hands_over),
         }
         Ok(())
     }
 
-    fn apply(&self, plan: Plan) {
-        self.peers.update(plan.members);
-        locked(&self.volumes).attended = crate::now();
-        locked(&self.volumes).planned = plan.volumes.keys().copied().collect();
+    async fn apply(&self, plan: Plan) {
+        locked(&self.unattended).note_plan(&plan);
+        self.node.apply(&plan, &self.store.ids()).await;
         for id in plan.deleted {
-            locked(&self.volumes)
-                .opened
-                .remove(&id)
-                .into_iter()
-                .flatten()
-                .for_each(|volume| volume.close("it was removed"));
             let _tried_again = fs::remove_dir_all(self.store.directory(id));
-        }
-        for id in self.store.ids() {
-            let (Some(wanted), Ok(volume)) = (plan.volumes.get(&id), self.volume(id)) else {
-                continue;
-            };
-            let _shown_in_status = plan
-                .removed
-                .iter()
-                .try_for_each(|node| volume.input(Input::Removed(*node)))
-                .and_then(|()| volume.apply(wanted));
         }
     }
 
     fn status(&self) -> Status {
-        let ids: Vec<_> = locked(&self.volumes).opened.keys().copied().collect();
-        let failed = |error: io::Error| VolumeStatus {
-            error: Some(error.to_string()),
-            ..VolumeStatus::default()
-        };
-        let volumes = ids.into_iter().map(|id| {
-            (id, self.volume(id).and_then(|volume| volume.status()).unwrap_or_else(failed))
-        });
-        let Config { node, listen, commit, .. } = self.peers.config.clone();
-        Status { node, listen, commit, volumes: volumes.collect() }
-    }
-
-    /// Without an agent nothing mounts a volume, so another copy should be its primary.
-    fn release_unattended(&self) {
-        let mut volumes = locked(&self.volumes);
-        if crate::now() < volumes.attended + UNATTENDED_MS {
-            return;
-        }
-        volumes.attended = crate::now();
-        let all: Vec<_> = volumes.opened.values().flatten().cloned().collect();
-        drop(volumes);
-        all.iter()
-            .filter(|volume| volume.status().is_ok_and(|status| !status.is_exported))
-            .for_each(|volume| _ = volume.step_down());
+        let Config { node, listen, commit, .. } = self.config.clone();
+        Status { node, listen, commit, volumes: self.node.statuses() }
     }
 
     fn quit(&self, hands_over: bool) -> ! {
-        let mut waiting: Vec<_> =
-            locked(&self.volumes).opened.values().flatten().cloned().collect();
+        let mut waiting = self.node.open_volumes();
         let began = Instant::now();
         while hands_over && !waiting.is_empty() && began.elapsed() < HAND_OVER_WITHIN {
             waiting.retain(|volume| volume.step_down().unwrap_or(false));

@@ -5,56 +5,123 @@
 
 use std::io::{self, Read, Write};
 
+use futures::FutureExt as _;
 use gossip_core::codec;
 use gossip_core::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Term;
+use crate::host::{Input, Output};
 
 /// The largest write, frame or value.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
+pub(crate) const HEAD_BYTES: usize = 13;
 
 /// Daemons of 0.2.0 (1ab78a3a) send none.
 pub(crate) type Greeting = Option<Box<mirror_core::Message<NodeId>>>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Hello {
-    /// Protocol messages follow, each with its volume.
+    /// Protocol messages follow, each with its volume. This is for daemons of 0.2.0.
     Messages,
+    /// The same, with pings in batches. The reply is an empty value; a daemon of 0.2.0 disconnects.
+    Packets,
     /// The reply is a `Result` with a [`Welcome`].
-    Blocks { volume: u64, term: Term, size: u64, greeting: Greeting },
+    Blocks {
+        volume: u64,
+        term: Term,
+        size: u64,
+        greeting: Greeting,
+        #[serde(default)]
+        protocol: Protocol,
+    },
 }
 
-/// What tells the primary how much to compare.
+/// The version of a block stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Protocol(u32);
+
+impl Default for Protocol {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl Protocol {
+    pub(crate) const CURRENT: Self = Self(2);
+
+    /// That of 0.2.0, which has no checksums and only the frames up to `Grow`.
+    pub(crate) fn is_legacy(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Pings show that a peer is alive. An idle stream needs traffic only to stay open in firewalls.
+    pub(crate) fn alive_every(self) -> mirror_core::Millis {
+        if self.is_legacy() { 500 } else { 120_000 }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     pub(crate) incarnation: u64,
+    /// These two tell a primary of 0.2.0 whether the image was replaced or mounted.
     pub(crate) image: u64,
-    pub(crate) seal: Option<u64>,
     pub(crate) mount_mark: Vec<u8>,
-    pub(crate) checkpoint: Option<u64>,
     pub(crate) greeting: Greeting,
+    #[serde(default)]
+    pub(crate) protocol: Protocol,
+    /// The count of the copy's position.
+    #[serde(default)]
+    pub(crate) count: u64,
 }
 
-/// The replica answers `Flush`, `Compare` and `Commit` with a frame of the same kind.
+/// Replies have the kind of their request, and come in order. Lists are of little-endian words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    /// A replica sets the number to 1 to be compared again.
     Alive,
     /// The number is the offset.
     Write,
+    /// With the position to store. The reply confirms the number.
     Flush,
-    /// A region and its hashes. The reply has a bit for each block that differs.
+    /// For 0.2.0: 64 blocks and their hashes. The reply's number has a bit for each that differs.
     Compare,
-    /// The replica syncs all earlier writes, and stores the number as its checkpoint. The first one
-    /// completes the resync.
+    /// Ends a resync. It is repeated until the reply's number is 0.
     Commit,
+    /// Only 0.2.0 sends it.
     Seal,
     Grow,
+    /// The digests from this region on. The reply lists the regions that differ.
+    Digests,
+    /// A region's checksums. The reply lists the blocks that the replica needs.
+    Checksums,
+    /// The reply has this block, if it is intact.
+    Fetch,
+    /// A block that the primary could not repair: its checksum, and what is left of it.
+    Damaged,
+    /// The first block, and one word with the end.
+    Discard,
+    /// With the number 1, it starts a scrub. The reply's number is 1 while one runs.
+    Scrub,
 }
 
-const KINDS: [Kind; 7] =
-    [Kind::Alive, Kind::Write, Kind::Flush, Kind::Compare, Kind::Commit, Kind::Seal, Kind::Grow];
+const KINDS: [Kind; 13] = [
+    Kind::Alive,
+    Kind::Write,
+    Kind::Flush,
+    Kind::Compare,
+    Kind::Commit,
+    Kind::Seal,
+    Kind::Grow,
+    Kind::Digests,
+    Kind::Checksums,
+    Kind::Fetch,
+    Kind::Damaged,
+    Kind::Discard,
+    Kind::Scrub,
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Frame<'a> {
@@ -68,21 +135,28 @@ impl<'a> Frame<'a> {
         Self { kind, number, bytes: &[] }
     }
 
-    pub(crate) fn length(&self) -> u64 {
-        13 + self.bytes.len() as u64
+    /// Changes of blocks wait for the next frame of another kind.
+    pub(crate) async fn send(self, to: &mut dyn Output) -> io::Result<()> {
+        let length = u32::try_from(self.bytes.len()).map_err(invalid)?.to_be_bytes();
+        let head = [&[self.kind as u8][..], &self.number.to_be_bytes(), &length].concat();
+        to.send([&head, self.bytes], !matches!(self.kind, Kind::Write | Kind::Discard)).await
     }
 
-    pub(crate) fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        to.write_all(&[&[self.kind as u8][..], &self.number.to_be_bytes()].concat())?;
-        write_bytes(to, self.bytes)
-    }
-
-    pub(crate) fn read(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Self> {
-        let mut head = [0; 9];
-        from.read_exact(&mut head)?;
-        let [kind, number @ ..] = head;
+    /// The kind, the number and the length.
+    pub(crate) fn parse_head(head: &[u8]) -> io::Result<(Kind, u64, usize)> {
+        let [kind, number @ .., a, b, c, d] =
+            <[u8; HEAD_BYTES]>::try_from(head).map_err(invalid)?;
         let kind = *KINDS.get(usize::from(kind)).ok_or_else(|| invalid("unknown frame"))?;
-        Ok(Self { kind, number: u64::from_be_bytes(number), bytes: read_bytes(from, buffer)? })
+        Ok((kind, u64::from_be_bytes(number), checked_length([a, b, c, d])?))
+    }
+
+    pub(crate) async fn receive(from: &mut dyn Input, buffer: &'a mut Vec<u8>) -> io::Result<Self> {
+        let mut head = [0; HEAD_BYTES];
+        from.receive(&mut head).await?;
+        let (kind, number, length) = Self::parse_head(&head)?;
+        buffer.resize(buffer.len().max(length), 0);
+        from.receive(&mut buffer[..length]).await?;
+        Ok(Self { kind, number, bytes: &buffer[..length] })
     }
 }
 
@@ -90,28 +164,35 @@ pub(crate) fn invalid(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-fn write_bytes(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    to.write_all(&u32::try_from(bytes.len()).map_err(invalid)?.to_be_bytes())?;
-    to.write_all(bytes)
-}
-
-fn read_bytes<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let length = u32::from_be_bytes(length) as usize;
-    if length > BYTES_MAX {
-        return Err(invalid("a frame is too large"));
-    }
-    if buffer.len() < length {
-        *buffer = vec![0; length];
-    }
-    from.read_exact(&mut buffer[..length]).map(|()| &buffer[..length])
+fn checked_length(bytes: [u8; 4]) -> io::Result<usize> {
+    let length = Some(u32::from_be_bytes(bytes) as usize).filter(|length| *length <= BYTES_MAX);
+    length.ok_or_else(|| invalid("a frame is too large"))
 }
 
 /// A value with its length.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    write_bytes(&mut bytes, &codec::to_cbor(value).map_err(invalid)?).map(|()| bytes)
+    let bytes = codec::to_cbor(value).map_err(invalid)?;
+    Ok([&u32::try_from(bytes.len()).map_err(invalid)?.to_be_bytes()[..], &bytes].concat())
+}
+
+pub(crate) async fn send_value(
+    to: &mut dyn Output,
+    value: &(impl Serialize + Sync),
+) -> io::Result<()> {
+    to.send([&encode(value)?, &[]], true).await
+}
+
+pub(crate) async fn receive_value<T: DeserializeOwned>(from: &mut dyn Input) -> io::Result<T> {
+    let mut length = [0; 4];
+    from.receive(&mut length).await?;
+    let mut bytes = vec![0; checked_length(length)?];
+    from.receive(&mut bytes).await?;
+    codec::from_cbor(&bytes).map_err(invalid)
+}
+
+/// Takes the result of a transfer with a reader or writer that blocks.
+fn blocking<T>(transfer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    transfer.now_or_never().ok_or(io::ErrorKind::WouldBlock)?
 }
 
 pub(crate) fn write_value(to: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
@@ -119,14 +200,15 @@ pub(crate) fn write_value(to: &mut impl Write, value: &impl Serialize) -> io::Re
     to.flush()
 }
 
-pub(crate) fn read_value<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
-    codec::from_cbor(read_bytes(from, &mut Vec::new())?).map_err(invalid)
+pub(crate) fn read_value<T: DeserializeOwned>(from: &mut (impl Read + Send)) -> io::Result<T> {
+    blocking(receive_value(from))
 }
 
 /// Decodes the first frame and encodes it again, for fuzzing.
 pub fn reencode_frame(mut bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoded = Vec::new();
-    Frame::read(&mut bytes, &mut Vec::new())?.write(&mut encoded).map(|()| encoded)
+    let (mut buffer, mut encoded) = (Vec::new(), Vec::new());
+    let frame = blocking(Frame::receive(&mut bytes, &mut buffer))?;
+    blocking(frame.send(&mut encoded)).map(|()| encoded)
 }
 
 #[cfg(test)]
@@ -141,9 +223,9 @@ mod tests {
         for kind in KINDS.into_iter().cycle().take(700) {
             let (bytes, mut encoded) = (vec![rng.random(); rng.random_range(0..9000)], Vec::new());
             let frame = Frame { kind, number: rng.random(), bytes: &bytes };
-            frame.write(&mut encoded)?;
-            assert_eq!(encoded.len() as u64, frame.length());
-            assert_eq!(Frame::read(&mut &encoded[..], &mut Vec::new())?, frame);
+            blocking(frame.send(&mut encoded))?;
+            assert_eq!(encoded.len(), HEAD_BYTES + bytes.len());
+            assert_eq!(blocking(Frame::receive(&mut &encoded[..], &mut Vec::new()))?, frame);
             assert!(reencode_frame(&encoded[..rng.random_range(0..encoded.len())]).is_err());
         }
         Ok(())

@@ -11,20 +11,20 @@
 //! Invariant: the daemon never touches a file system that it serves. Killed there, it could not exit.
 
 mod backup;
-mod channel;
 mod client;
 mod control;
 mod daemon;
-mod device;
+mod export;
 mod frames;
-mod image;
+pub mod host;
+mod legacy;
 mod link;
 pub mod mounts;
+mod node;
 mod peers;
 mod replica;
-mod snapshot;
 mod source;
-mod state_file;
+mod storage;
 mod store;
 mod volume;
 
@@ -36,8 +36,12 @@ pub use self::backup::{Snapshot, discard_snapshots};
 pub use self::client::Client;
 pub use self::control::{Config, LinkStatus, Plan, Status, VolumePlan, VolumeStatus};
 pub use self::daemon::daemon_main;
+pub use self::export::{Blocks, Export, SnapshotExport};
 pub use self::frames::reencode_frame;
+pub use self::node::Node;
+pub use self::storage::intent::reencode_intent;
 pub use self::store::{Draft, Store};
+pub use self::volume::{Volume, create_first_state};
 
 pub type Goal = mirror_core::Goal<NodeId>;
 pub type Record = mirror_core::Record<NodeId>;
@@ -47,11 +51,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn now() -> mirror_core::Millis {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    (time.tv_sec * 1000 + time.tv_nsec / 1_000_000).cast_unsigned()
-}
-
-fn unix_seconds() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+/// The error of a writer that was replaced. Any other error of a copy closes its volume.
+fn fenced() -> std::io::Error {
+    let cause = "the volume has another primary or connection";
+    std::io::Error::new(std::io::ErrorKind::ConnectionAborted, cause)
 }

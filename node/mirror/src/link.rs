@@ -1,220 +1,192 @@
-//! The primary's connection to one replica: it resyncs the copy, and reports its confirmations.
-//!
-//! A region's hashes travel in the stream of writes, so both sides compare the same moment.
+//! The primary's connection to one replica: it resyncs the copy, reports its confirmations, and
+//! compares the two again whenever one has found damage.
+
+mod handle;
+mod resync;
 
 use std::io;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use gossip_core::id::NodeId;
-use mirror_core::{Progress, Regions};
+use mirror_core::{Millis, Progress};
+use tokio::sync::{mpsc, oneshot};
 
-use crate::channel::{Channel, Input, Socket};
-use crate::frames::{Frame, Hello, Kind, Welcome, invalid, read_value};
-use crate::image::{BLOCK_BYTES, REGION_BYTES};
-use crate::source::Source;
-use crate::volume::Volume;
-use crate::{LinkStatus, locked};
+pub(crate) use self::handle::Handle;
+use self::handle::Session;
+use self::resync::Resync;
+use crate::frames::{Frame, Hello, Kind, Protocol, Welcome, invalid, receive_value};
+use crate::host::{Channel, Input};
+use crate::source::stream::{Connection, REPLY_WITHIN, Reply};
+use crate::source::{Source, repair};
+use crate::storage::blocks::BLOCK;
+use crate::volume::scrub::Pacer;
+use crate::{Volume, locked};
 
-pub(crate) const ALIVE_EVERY: Duration = Duration::from_millis(500);
-const RECONNECT_AFTER: Duration = Duration::from_millis(250);
-/// A replica that reconnects compares what was written since its last checkpoint.
-const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
-/// How many regions are compared in one round trip.
-const BATCH: usize = 32;
-/// A replica that takes longer for a step of a resync has a stalled disk.
-const REPLY_WITHIN: Duration = Duration::from_secs(120);
+pub(crate) const POLL_EVERY: Millis = 500;
+/// Both ends close a stream that has carried nothing for this long.
+pub(crate) const IDLE_MAX: Millis = 300_000;
+/// The replica may have to wait for its disk.
+const WELCOME_WITHIN: Millis = 20_000;
+const RECONNECT_AFTER: Millis = 250;
 
-/// What the volume sees of a link.
-#[derive(Default)]
-pub(crate) struct Handle {
-    pub(crate) status: Mutex<LinkStatus>,
-    /// Set while the machine knows of the connection.
-    pub(crate) socket: Mutex<Option<Socket>>,
-}
-
+#[derive(Clone)]
 pub(crate) struct Link {
-    pub(crate) volume: Arc<Volume>,
     pub(crate) source: Arc<Source>,
     pub(crate) node: NodeId,
     pub(crate) handle: Arc<Handle>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    Resync,
-    Verify,
-}
-
 impl Link {
+    fn volume(&self) -> &Volume {
+        self.source.volume()
+    }
+
     /// Runs for as long as the replica is a holder in this term.
-    pub(crate) fn run(self) {
-        while self.volume.keeps_link(&self.source, self.node) {
-            if let Err(error) = self.session() {
-                let (mut status, error) = (locked(&self.handle.status), error.to_string());
+    pub(crate) async fn run(self) {
+        while self.volume().keeps_link(&self.source, self.node) {
+            let result = self.session().await;
+            self.handle.disconnect();
+            self.source.stream().await.0.remove(&self.node);
+            if let Err(error) = result {
+                let (status, error) = (&mut locked(&self.handle.0).status, error.to_string());
                 if status.error.is_none() {
-                    tracing::info!(
-                        volume = self.volume.name(),
-                        node = self.node.short(),
-                        error,
-                        "a replica is disconnected"
-                    );
+                    let (volume, node) = (self.volume().name(), self.node.short());
+                    tracing::info!(volume, node, error, "a replica is disconnected");
                 }
                 (status.percent, status.error) = (None, Some(error));
             }
-            std::thread::sleep(RECONNECT_AFTER);
+            self.volume().host().sleep(RECONNECT_AFTER).await;
         }
     }
 
-    fn session(&self) -> io::Result<()> {
+    async fn connect(&self) -> io::Result<(Channel, Welcome)> {
+        let volume = self.volume();
         let hello = Hello::Blocks {
-            volume: self.volume.id,
+            volume: volume.id,
             term: self.source.term,
-            size: self.source.image().size(),
-            greeting: self.volume.greeting(self.node)?,
+            size: volume.summary().size,
+            greeting: volume.greeting(self.node).await?.0,
+            protocol: Protocol::CURRENT,
         };
-        let Channel { socket, mut input, output } = self.volume.peers.connect(self.node, &hello)?;
-        let mut welcome =
-            read_value::<Result<Welcome, String>>(&mut input)?.map_err(io::Error::other)?;
-        self.volume.take_greeting(self.node, welcome.greeting.take())?;
-        let regions = self.volume.check(self.source.attach(self.node, &welcome, output))?;
+        let mut channel = volume.peers.connect(self.node, &hello).await?;
+        channel.socket.set_read_timeout(WELCOME_WITHIN)?;
+        let (socket, heard) = (Arc::clone(&channel.socket), volume.host().now());
+        locked(&self.handle.0).session =
+            Some(Session { socket, heard, process: None, is_attached: false });
+        let reply = receive_value::<Result<Welcome, String>>(&mut *channel.input).await?;
+        channel.socket.set_read_timeout(IDLE_MAX)?;
+        let mut welcome = reply.map_err(io::Error::other)?;
+        welcome.greeting.take().map_or(Ok(()), |message| volume.receive(self.node, message))?;
+        Ok((channel, welcome))
+    }
+
+    async fn session(&self) -> io::Result<()> {
+        let (Channel { input, output, .. }, welcome) = self.connect().await?;
+        let record = self.volume().status()?.record;
+        let is_trusted = record
+            .is_some_and(|record| record.is_in_sync(self.node, welcome.incarnation))
+            && welcome.count >= self.source.position().acknowledged.0;
+        let ((requests, waiting), protocol) = (mpsc::unbounded_channel(), welcome.protocol);
+        let mut connection = Connection { output, requests, protocol, is_trusted };
+        let mut stream = self.source.stream().await;
+        connection.send(Frame::new(Kind::Grow, self.volume().summary().size)).await?;
+        stream.0.insert(self.node, connection);
+        drop(stream);
         self.report(Progress::Connected(self.node, welcome.incarnation))?;
-        *locked(&self.handle.socket) = Some(socket.clone());
-        let (sender, replies) = mpsc::sync_channel(BATCH);
-        let result = std::thread::scope(|scope| {
-            let reader = scope.spawn(|| {
-                let result = self.read(input, sender);
-                socket.close();
-                self.report(Progress::Disconnected(self.node)).and(result)
-            });
-            let result = self.serve(&regions, &replies);
-            socket.close();
-            reader.join().unwrap_or(Ok(())).and(result)
-        });
-        *locked(&self.handle.socket) = None;
-        self.source.stream().outputs.remove(&self.node);
-        result
+        locked(&self.handle.0).session.iter_mut().for_each(|session| session.is_attached = true);
+
+        let (link, (ended, outcome)) = (self.clone(), oneshot::channel());
+        self.volume().host().spawn(Box::pin(async move {
+            let result = link.read(input, waiting).await;
+            link.handle.disconnect();
+            let _term_has_ended =
+                ended.send(link.report(Progress::Disconnected(link.node)).and(result));
+        }));
+        let result = self.serve(protocol).await;
+        self.handle.disconnect();
+        outcome.await.unwrap_or(Ok(())).and(result)
     }
 
     fn report(&self, progress: Progress<NodeId>) -> io::Result<()> {
-        self.volume.report(&self.source, progress).map(drop)
+        self.volume().report(&self.source, progress).map(drop)
     }
 
-    fn read(&self, mut input: Input, replies: SyncSender<u64>) -> io::Result<()> {
-        loop {
-            match Frame::read(&mut input, &mut Vec::new())? {
-                Frame { kind: Kind::Alive, .. } => {}
-                Frame { kind: Kind::Flush, number, .. } => {
-                    self.report(Progress::Confirmed(self.node, number))?;
-                }
-                Frame { number, .. } => replies.try_send(number).map_err(invalid)?,
-            }
-        }
-    }
-
-    fn send(&self, kind: Kind) -> io::Result<()> {
-        self.source.stream().send(self.node, Frame::new(kind, 0))
-    }
-
-    fn checkpoint(&self, replies: &Receiver<u64>) -> io::Result<()> {
-        let (mut stream, checkpoint) = (self.source.stream(), rand::random());
-        stream.dirty.begin_checkpoint(self.node, checkpoint);
-        stream.send(self.node, Frame::new(Kind::Commit, checkpoint))?;
-        drop(stream);
-        let stored = replies.recv_timeout(REPLY_WITHIN).map_err(invalid)?;
-        self.source.stream().dirty.confirm_checkpoint(self.node, stored);
-        Ok(())
-    }
-
-    fn serve(&self, regions: &Regions, replies: &Receiver<u64>) -> io::Result<()> {
-        let bytes = self.compare(regions, replies, Purpose::Resync)?;
-        self.checkpoint(replies)?;
-        self.report(Progress::Compared(self.node))?;
-        self.volume.begin_flush(&self.source)?;
-        tracing::info!(
-            volume = self.volume.name(),
-            node = self.node.short(),
-            regions = regions.count(),
-            bytes,
-            "resynced a replica"
-        );
-        self.set_percent(None);
-        let mut checkpointed = Instant::now();
-        while replies.recv_timeout(ALIVE_EVERY) == Err(RecvTimeoutError::Timeout) {
-            self.send(Kind::Alive)?;
-            if locked(&self.handle.status).is_verifying {
-                let all = Regions::all(self.source.image().region_count());
-                self.compare(&all, replies, Purpose::Verify)?;
-                locked(&self.handle.status).is_verifying = false;
-            }
-            if checkpointed.elapsed() >= CHECKPOINT_EVERY
-                && self.source.stream().dirty.needs_checkpoint(self.node)
-            {
-                self.checkpoint(replies)?;
-                checkpointed = Instant::now();
-            }
-        }
-        Ok(())
-    }
-
-    fn set_percent(&self, percent: Option<u8>) {
-        let mut status = locked(&self.handle.status);
-        (status.percent, status.error) = (percent, None);
-    }
-
-    /// Returns how many bytes differed. A replica that differs during a verification disconnects.
-    fn compare(
+    async fn read(
         &self,
-        regions: &Regions,
-        replies: &Receiver<u64>,
-        purpose: Purpose,
-    ) -> io::Result<u64> {
-        let (image, total) = (self.source.image(), regions.count());
-        let (mut rest, mut bytes) = (regions.iter(), 0);
-        for done in (0..total).step_by(BATCH) {
-            let (batch, began) = (Vec::from_iter(rest.by_ref().take(BATCH)), Instant::now());
-            self.set_percent(
-                (done * 100 / total).try_into().ok().filter(|_| purpose == Purpose::Resync),
-            );
-            for region in &batch {
-                if purpose == Purpose::Verify {
-                    image.evict(*region);
-                }
-                // This fills the cache, so that writes do not wait for the disk below.
-                self.volume.check(image.region(*region))?;
-                let mut stream = self.source.stream();
-                let hashes = self.volume.check(image.hashes(*region))?;
-                Frame { kind: Kind::Compare, number: *region, bytes: &hashes }
-                    .write(stream.output(self.node)?)?;
-            }
-            self.send(Kind::Alive)?;
-            for region in batch {
-                let blocks = replies.recv_timeout(REPLY_WITHIN).map_err(invalid)?;
-                bytes += u64::from(blocks.count_ones()) * BLOCK_BYTES as u64;
-                self.send_blocks(region, blocks)?;
-            }
-            if purpose == Purpose::Verify {
-                // Tasks keep half of the disk's time.
-                std::thread::sleep(began.elapsed().min(ALIVE_EVERY));
+        mut input: Box<dyn Input>,
+        mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<Reply>>,
+    ) -> io::Result<()> {
+        let mut buffer = Vec::new();
+        loop {
+            let Frame { kind, number, bytes } = Frame::receive(&mut *input, &mut buffer).await?;
+            self.handle.hear(self.volume().host().now(), None);
+            match kind {
+                Kind::Alive => locked(&self.handle.0).rechecks += number.min(1),
+                Kind::Flush => self.report(Progress::Confirmed(self.node, number))?,
+                _ => _ = waiting.try_recv().map_err(invalid)?.send((number, bytes.to_vec())),
             }
         }
-        Ok(bytes)
     }
 
-    fn send_blocks(&self, region: u64, mut blocks: u64) -> io::Result<()> {
-        while blocks != 0 {
-            let first = u64::from(blocks.trailing_zeros());
-            let count = (blocks >> first).trailing_ones();
-            blocks &= !((u64::MAX >> (u64::BITS - count)) << first);
-            let (offset, mut bytes) = (
-                region * REGION_BYTES + first * BLOCK_BYTES as u64,
-                vec![0; count as usize * BLOCK_BYTES],
-            );
-            let mut stream = self.source.stream();
-            self.volume.check(self.source.image().read(offset, &mut bytes))?;
-            Frame { kind: Kind::Write, number: offset, bytes: &bytes }
-                .write(stream.output(self.node)?)?;
+    /// Returns the number of the reply.
+    async fn ask(&self, kind: Kind, number: u64) -> io::Result<u64> {
+        let reply = self.source.stream().await.to(self.node)?.ask(Frame::new(kind, number)).await?;
+        Ok(reply.within(self.volume().host(), REPLY_WITHIN).await?.0)
+    }
+
+    async fn compare(&self, protocol: Protocol, is_complete: bool) -> io::Result<u64> {
+        let resync = Resync { link: self, is_complete };
+        repair::repair_all(&self.source).await?;
+        if protocol.is_legacy() { resync.run_legacy().await } else { resync.run().await }
+    }
+
+    async fn resync(&self, protocol: Protocol) -> io::Result<()> {
+        let bytes = self.compare(protocol, false).await? * BLOCK;
+        let mut pacer = Pacer::new(self.volume());
+        while self.ask(Kind::Commit, 0).await? != 0 {
+            pacer.pause().await;
+        }
+        self.source.stream().await.to(self.node)?.is_trusted = true;
+        self.report(Progress::Compared(self.node))?;
+        self.source.begin_flush().await?;
+        let (volume, node) = (self.volume().name(), self.node.short());
+        tracing::info!(volume, node, bytes, "resynced a replica");
+        self.handle.set_percent(None);
+        Ok(())
+    }
+
+    fn findings(&self) -> ([u64; 4], u64) {
+        let own = self.volume().summary().findings();
+        (own, locked(&self.handle.0).rechecks)
+    }
+
+    async fn serve(&self, protocol: Protocol) -> io::Result<()> {
+        let (host, mut compared) = (self.volume().host(), self.findings());
+        self.resync(protocol).await?;
+        let (mut alive, mut scrubbing) = (host.now(), None);
+        while self.handle.is_attached() {
+            if host.now() >= alive + protocol.alive_every() {
+                self.source.stream().await.to(self.node)?.send(Frame::new(Kind::Alive, 0)).await?;
+                alive = host.now();
+            }
+            let request = locked(&self.handle.0).verifications;
+            let mut is_scrubbed = false;
+            if self.handle.status().is_verifying {
+                let starts = scrubbing.replace(request) != Some(request);
+                is_scrubbed = (protocol.is_legacy()
+                    || self.ask(Kind::Scrub, starts.into()).await? == 0)
+                    && !self.volume().is_scrubbing();
+            }
+            if is_scrubbed || (self.findings() != compared && !protocol.is_legacy()) {
+                compared = self.findings();
+                self.compare(protocol, true).await?;
+                // The reply shows that the repairs before the flush are on the replica's disk.
+                self.source.begin_flush().await?;
+                self.ask(Kind::Commit, 0).await?;
+                let shared = &mut *locked(&self.handle.0);
+                shared.status.is_verifying &= !is_scrubbed || shared.verifications != request;
+            }
+            host.sleep(POLL_EVERY).await;
         }
         Ok(())
     }

@@ -5,14 +5,14 @@
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use rustix::mount::UnmountFlags;
 
-use crate::image::IMAGE;
+use crate::storage::{IMAGE, superblock};
 use crate::store::{DEVICE, or_absent};
 use crate::{Client, Store};
 
@@ -147,9 +147,10 @@ pub fn has_mount_point(store: &Store, id: u64) -> bool {
 }
 
 /// The size in the image's superblock. It may lag behind an online resize.
-pub fn file_system_bytes(store: &Store, id: u64) -> io::Result<u64> {
-    let image = File::open(store.directory(id).join(IMAGE))?;
-    Ok(crate::image::file_system_bytes(&image)?.unwrap_or(0))
+pub fn file_system_bytes(store: &Store, id: u64) -> io::Result<Option<u64>> {
+    let mut block = [0; 4096];
+    File::open(store.directory(id).join(IMAGE))?.read_exact_at(&mut block, 0)?;
+    Ok(superblock::file_system_bytes(&block).filter(|_| superblock::is_valid(&block)))
 }
 
 /// Checks and mounts a volume of which this node is the primary. With `grows`, it is resized first.
@@ -182,6 +183,11 @@ pub(crate) fn use_direct_io(point: &Path) {
 
 pub fn write_back(store: &Store, id: u64) -> io::Result<()> {
     run("sync", &["-f"], &[&store.mount_point(id).join("data")]).map(drop)
+}
+
+/// Discards the free space. ext4 skips what has not changed since the last time.
+pub fn trim(store: &Store, id: u64) -> io::Result<()> {
+    run("fstrim", &[], &[&store.mount_point(id).join("data")]).map(drop)
 }
 
 pub fn unmount(store: &Store, id: u64) -> io::Result<()> {

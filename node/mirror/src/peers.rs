@@ -1,31 +1,37 @@
 //! The other members' daemons: their addresses and keys, and a queue of messages for each.
 
+pub(crate) mod heartbeats;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 
 use gossip_core::id::NodeId;
 use gossip_core::sign::x25519_public_key;
+use mirror_core::{Millis, PING_EVERY};
+use tokio::sync::mpsc;
 
-use crate::channel::Channel;
-use crate::frames::{Hello, write_value};
-use crate::{Config, locked};
+use self::heartbeats::Encoder;
+use crate::frames::{Hello, receive_value, send_value};
+use crate::host::{Channel, Host};
+use crate::locked;
 
 /// A protocol message and its volume.
 pub(crate) type Envelope = (u64, Box<mirror_core::Message<NodeId>>);
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// The batch of pings leaves this long after they were due.
+const BATCH_DELAY: Millis = 250;
 /// Without this limit, TCP's backoff would prolong a partition.
-const UNACKNOWLEDGED_MS: u32 = 3000;
+const UNACKNOWLEDGED_MS: Millis = 3000;
 /// The sender closes an idle connection after this long, and the receiver after twice as long.
-pub(crate) const IDLE_FOR: Duration = Duration::from_secs(15);
+pub(crate) const IDLE_FOR: Millis = 15_000;
 /// Further messages are dropped. The protocol repeats them.
 const QUEUED_MAX: usize = 1024;
 
 pub(crate) struct Peers {
-    pub(crate) config: Config,
+    pub(crate) me: NodeId,
+    host: Arc<dyn Host>,
     members: Mutex<BTreeMap<NodeId, Member>>,
 }
 
@@ -34,12 +40,12 @@ struct Member {
     key: Option<[u8; 32]>,
     addresses: Vec<SocketAddr>,
     last_good: Option<SocketAddr>,
-    queue: Option<mpsc::SyncSender<Envelope>>,
+    queue: Option<mpsc::Sender<Envelope>>,
 }
 
 impl Peers {
-    pub(crate) fn new(config: Config) -> Self {
-        Self { config, members: Mutex::default() }
+    pub(crate) fn new(me: NodeId, host: Arc<dyn Host>) -> Self {
+        Self { me, host, members: Mutex::default() }
     }
 
     pub(crate) fn update(&self, all: BTreeMap<NodeId, Vec<SocketAddr>>) {
@@ -64,7 +70,7 @@ impl Peers {
             .map(|(node, _)| *node)
     }
 
-    pub(crate) fn connect(&self, node: NodeId, hello: &Hello) -> io::Result<Channel> {
+    pub(crate) async fn connect(&self, node: NodeId, hello: &Hello) -> io::Result<Channel> {
         let (mut addresses, last_good) = locked(&self.members)
             .get(&node)
             .map(|member| (member.addresses.clone(), member.last_good))
@@ -72,14 +78,12 @@ impl Peers {
         addresses.sort_by_key(|address| Some(*address) != last_good);
         let mut failure = None;
         for address in addresses {
-            match TcpStream::connect_timeout(&address, CONNECT_WITHIN)
-                .and_then(|stream| Channel::connect(stream, &self.config, &node))
-            {
+            match self.host.connect(node, address).await {
                 Ok(mut channel) => {
                     locked(&self.members)
                         .entry(node)
                         .and_modify(|member| member.last_good = Some(address));
-                    return write_value(&mut channel.output, hello).map(|()| channel);
+                    return send_value(&mut *channel.output, hello).await.map(|()| channel);
                 }
                 Err(error) => {
                     _ = failure.get_or_insert(format!("cannot connect to {address}: {error}"))
@@ -92,14 +96,14 @@ impl Peers {
     /// Never blocks.
     pub(crate) fn send(self: &Arc<Self>, node: NodeId, envelope: Envelope) {
         let start = || {
-            let ((queue, envelopes), peers) = (mpsc::sync_channel(QUEUED_MAX), Arc::clone(self));
-            std::thread::spawn(move || {
-                while let Ok(first) = envelopes.recv() {
-                    if peers.forward(node, first, &envelopes).is_err() {
-                        envelopes.try_iter().for_each(drop);
+            let ((queue, mut envelopes), peers) = (mpsc::channel(QUEUED_MAX), Arc::clone(self));
+            self.host.spawn(Box::pin(async move {
+                while let Some(first) = envelopes.recv().await {
+                    if peers.forward(node, first, &mut envelopes).await.is_err() {
+                        while envelopes.try_recv().is_ok() {}
                     }
                 }
-            });
+            }));
             queue
         };
         if let Some(member) = locked(&self.members).get_mut(&node) {
@@ -107,16 +111,41 @@ impl Peers {
         }
     }
 
-    fn forward(
+    async fn forward(
         &self,
         node: NodeId,
         first: Envelope,
-        later: &mpsc::Receiver<Envelope>,
+        later: &mut mpsc::Receiver<Envelope>,
     ) -> io::Result<()> {
-        let mut channel = self.connect(node, &Hello::Messages)?;
-        rustix::net::sockopt::set_tcp_user_timeout(&*channel.socket.0, UNACKNOWLEDGED_MS)?;
-        let mut all =
-            std::iter::once(first).chain(std::iter::from_fn(|| later.recv_timeout(IDLE_FOR).ok()));
-        all.try_for_each(|envelope| write_value(&mut channel.output, &envelope))
+        let mut channel = self.connect(node, &Hello::Packets).await?;
+        let is_legacy = match receive_value::<()>(&mut *channel.input).await {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
+            reply => reply.is_err(),
+        };
+        if is_legacy {
+            channel = self.connect(node, &Hello::Messages).await?;
+        }
+        channel.socket.set_delivery_timeout(UNACKNOWLEDGED_MS)?;
+        let (mut encoder, mut next, mut used, mut due) = (Encoder::default(), Some(first), 0, 0);
+        loop {
+            let now = self.host.now();
+            if let Some(envelope) = next {
+                used = now;
+                if is_legacy {
+                    send_value(&mut *channel.output, &envelope).await?;
+                } else if let Some(packet) = encoder.push(envelope) {
+                    send_value(&mut *channel.output, &packet).await?;
+                }
+            } else if now >= used + IDLE_FOR || later.is_closed() {
+                return Ok(());
+            }
+            if now >= due {
+                due = (now + PING_EVERY - BATCH_DELAY) / PING_EVERY * PING_EVERY + BATCH_DELAY;
+                if let Some(batch) = encoder.take_batch() {
+                    send_value(&mut *channel.output, &batch).await?;
+                }
+            }
+            next = self.host.timeout(due - now, later.recv()).await.flatten();
+        }
     }
 }

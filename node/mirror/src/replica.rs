@@ -1,127 +1,242 @@
-//! Applies one stream of the primary to this node's copy.
+//! Applies one stream of the primary to this node's copy, and answers its requests.
 
-use std::io::{self, Write as _};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::io;
+use std::sync::{Arc, Weak};
 
 use gossip_core::id::NodeId;
+use tokio::sync::Mutex;
 
-use crate::channel::{Channel, Input, Output};
-use crate::frames::{Frame, Greeting, Kind, Welcome, invalid, write_value};
-use crate::image::{HASH_BYTES, Writer};
-use crate::link::ALIVE_EVERY;
-use crate::volume::Volume;
-use crate::{Term, locked};
+use crate::frames::{Frame, Greeting, Kind, Protocol, Welcome, invalid, send_value};
+use crate::host::{Channel, Input, Output, Socket};
+use crate::link::{IDLE_MAX, POLL_EVERY};
+use crate::source::stream::Reply;
+use crate::storage::blocks::{
+    BLOCK_BYTES, Checksum, REGION_BLOCKS, REGION_BYTES, blocks_of, position_of, runs, to_bytes,
+    to_words,
+};
+use crate::storage::copy::{LocalCopy, beyond_end};
+use crate::storage::superblock;
+use crate::volume::access::Writer;
+use crate::{Term, Volume, fenced, legacy};
 
-const SILENT_FOR: Duration = Duration::from_secs(60);
-/// Bounds the time that the next flush takes.
-const UNSYNCED_BYTES_MAX: usize = 32 << 20;
+pub(crate) struct Request {
+    pub(crate) primary: (NodeId, Term),
+    pub(crate) size: u64,
+    pub(crate) greeting: Greeting,
+    pub(crate) protocol: Protocol,
+}
 
-pub(crate) fn serve(
+type Replies = Mutex<Box<dyn Output>>;
+
+pub(crate) async fn serve(
     volume: io::Result<Arc<Volume>>,
-    primary: (NodeId, Term),
-    size: u64,
-    greeting: Greeting,
+    request: Request,
     channel: Channel,
 ) -> io::Result<()> {
-    let Channel { socket, input, mut output } = channel;
-    let ((writer, welcome), volume) =
-        match volume.and_then(|volume| Ok((volume.admit(primary, size, greeting)?, volume))) {
-            Ok(admitted) => admitted,
-            Err(error) => return write_value(&mut output, &Err::<Welcome, _>(error.to_string())),
-        };
-    write_value(&mut output, &Ok::<_, String>(welcome))?;
-    socket.0.set_read_timeout(Some(SILENT_FOR))?;
-    let session = Session { volume: &volume, primary, writer, output: output.into() };
-    std::thread::scope(|scope| {
-        // A slow disk must not look like a dead host.
-        scope.spawn(|| {
-            while session.reply(Kind::Alive, 0).is_ok() {
-                std::thread::sleep(ALIVE_EVERY);
-            }
-        });
-        session.run(input).inspect_err(|_| socket.close())
-    })
-}
-
-struct Session<'a> {
-    volume: &'a Volume,
-    primary: (NodeId, Term),
-    writer: Writer,
-    output: Mutex<Output>,
-}
-
-impl Session<'_> {
-    fn reply(&self, kind: Kind, number: u64) -> io::Result<()> {
-        let mut output = locked(&self.output);
-        Frame::new(kind, number).write(&mut *output).and_then(|()| output.flush())
-    }
-
-    fn run(&self, mut input: Input) -> io::Result<()> {
-        let (volume, image) = (self.volume, &self.writer.image);
-        let (mut buffer, mut is_complete, mut unsynced) = (Vec::new(), false, 0);
-        loop {
-            let Frame { kind, number, bytes } = Frame::read(&mut input, &mut buffer)?;
-            volume.check_primary(self.primary)?;
-            self.writer.check()?;
-            match kind {
-                Kind::Write => {
-                    volume.check(self.writer.write(number, bytes))?;
-                    volume.note_write();
-                    unsynced += bytes.len();
-                    if unsynced > UNSYNCED_BYTES_MAX {
-                        unsynced = volume.check(image.sync()).map(|()| 0)?;
-                    }
-                }
-                Kind::Flush if is_complete => {
-                    unsynced = volume.check(image.sync()).map(|()| 0)?;
-                    self.reply(kind, number)?;
-                }
-                Kind::Compare if is_complete => self.verify(number, bytes)?,
-                Kind::Compare => {
-                    self.reply(kind, differences(&volume.check(image.hashes(number))?, bytes))?
-                }
-                Kind::Commit => {
-                    is_complete = volume.check(self.writer.commit()).map(|()| true)?;
-                    volume.check(volume.save_checkpoint(&self.writer, number))?;
-                    self.reply(kind, number)?;
-                }
-                Kind::Seal if is_complete && volume.is_in_sync()? => {
-                    volume.check(self.writer.set_seal(number))?
-                }
-                Kind::Grow if number > image.size() => image.allocate(number)?,
-                Kind::Alive | Kind::Flush | Kind::Seal | Kind::Grow => {}
-            }
-        }
-    }
-
-    /// Either copy may be the damaged one, so this one is kept as it is.
-    fn verify(&self, region: u64, expected: &[u8]) -> io::Result<()> {
-        self.writer.image.evict(region);
-        if self.volume.check(self.writer.image.hashes(region))? == expected {
-            return self.reply(Kind::Compare, 0);
-        }
-        // A newer stream may have changed the image.
-        self.writer.check()?;
-        tracing::error!(
-            volume = self.volume.name(),
-            region,
-            "this copy differs from the primary's"
-        );
-        self.volume.input(mirror_core::Input::Mismatch)?;
-        Err(invalid("the copies differ"))
-    }
-}
-
-/// A bit for each block whose hashes differ.
-fn differences(own: &[u8], other: &[u8]) -> u64 {
-    if own == other {
-        return 0;
-    }
-    let hash = |all: &[u8], block: usize| {
-        all.as_chunks::<HASH_BYTES>().0.get(block).copied().unwrap_or_default()
+    let Channel { socket, mut input, mut output } = channel;
+    let (primary, protocol) = (request.primary.0, request.protocol);
+    let (writer, welcome) = match admit(volume, request, Arc::clone(&socket)).await {
+        Ok(admitted) => admitted,
+        Err(error) => return send_value(&mut *output, &Err::<Welcome, _>(error.to_string())).await,
     };
-    (0..64)
-        .filter(|block| hash(own, *block) != hash(other, *block))
-        .fold(0, |bits, block| bits | 1 << block)
+    let (volume, findings) = (Arc::clone(&writer.volume), writer.volume.summary().findings());
+    send_value(&mut *output, &Ok::<_, String>(welcome)).await?;
+    socket.set_read_timeout(IDLE_MAX)?;
+    let replies = Arc::new(Mutex::new(output));
+    volume.host().spawn(Box::pin(watch(
+        Arc::clone(&volume),
+        Arc::downgrade(&replies),
+        protocol,
+        findings,
+    )));
+    let mut session = Session { primary, protocol, writer, is_complete: false };
+    let result = session.run(&mut *input, &replies).await;
+    socket.close();
+    // In the middle of a merge the image is no valid file system.
+    volume.check(session.writer.lock().await?.finish_merge().await).and(result)
+}
+
+async fn admit(
+    volume: io::Result<Arc<Volume>>,
+    request: Request,
+    socket: Arc<dyn Socket>,
+) -> io::Result<(Writer, Welcome)> {
+    let (volume, Request { primary, size, greeting, protocol }) = (volume?, request);
+    greeting.map_or(Ok(()), |message| volume.receive(primary.0, message))?;
+    let _admission = volume
+        .admission
+        .try_lock()
+        .ok()
+        .ok_or_else(|| io::Error::other("it is waiting for its disk"))?;
+    let writer = volume.admit(primary, size, socket).await?;
+    writer.grow(size).await?;
+    let (greeting, incarnation) = volume.greeting(primary.0).await?;
+    let mut copy = writer.lock().await?;
+    // A daemon of 0.2.0 compares only the regions that it has written.
+    volume.check(copy.begin_resync(!protocol.is_legacy()).await)?;
+    let welcome = Welcome {
+        incarnation,
+        image: copy.file().metadata().await?.fingerprint,
+        mount_mark: superblock::mount_mark(copy.block(0).await?.content()),
+        greeting,
+        protocol: Protocol::CURRENT,
+        count: copy.summary().position.count,
+    };
+    drop(copy);
+    Ok((writer, welcome))
+}
+
+/// Keeps the stream open, and tells the primary of new damage.
+async fn watch(
+    volume: Arc<Volume>,
+    replies: Weak<Replies>,
+    protocol: Protocol,
+    mut reported: [u64; 4],
+) {
+    let mut sent = volume.host().now();
+    while let Some(replies) = replies.upgrade() {
+        let (now, findings) = (volume.host().now(), volume.summary().findings());
+        if findings != reported || now >= sent + protocol.alive_every() {
+            let alive = Frame::new(Kind::Alive, (findings != reported).into());
+            let _ends_the_session = alive.send(&mut **replies.lock().await).await;
+            (sent, reported) = (now, findings);
+        }
+        drop(replies);
+        volume.host().sleep(POLL_EVERY).await;
+    }
+}
+
+struct Session {
+    primary: NodeId,
+    protocol: Protocol,
+    writer: Writer,
+    is_complete: bool,
+}
+
+impl Session {
+    async fn run(&mut self, input: &mut dyn Input, replies: &Replies) -> io::Result<()> {
+        let (volume, mut buffer) = (&self.writer.volume, Vec::new());
+        loop {
+            let frame @ Frame { kind, .. } = Frame::receive(input, &mut buffer).await?;
+            volume.peers.is_member(&self.primary).then_some(()).ok_or_else(fenced)?;
+            let reply = match kind {
+                Kind::Grow => self.writer.grow(frame.number).await.map(|()| None)?,
+                _ => volume.check(self.apply(&mut *self.writer.lock().await?, frame).await)?,
+            };
+            if let Some((number, bytes)) = reply {
+                self.is_complete |= (kind, number) == (Kind::Commit, 0);
+                Frame { kind, number, bytes: &bytes }.send(&mut **replies.lock().await).await?;
+            }
+        }
+    }
+
+    async fn apply(&self, copy: &mut LocalCopy, frame: Frame<'_>) -> io::Result<Option<Reply>> {
+        let (Frame { kind, number, bytes }, volume) = (frame, &self.writer.volume);
+        let bare = |number| Some((number, Vec::new()));
+        Ok(match kind {
+            Kind::Write => copy.write(number, bytes).await.map(|_| None)?,
+            Kind::Discard => {
+                let end = to_words(bytes).pop().ok_or_else(|| invalid("a discard has no end"))?;
+                copy.discard(number..end).await.map(|_| None)?
+            }
+            Kind::Damaged => take_damaged(copy, number, bytes).await.map(|()| None)?,
+            Kind::Flush => {
+                copy.flush(position_of(&to_words(bytes))).await?;
+                bare(number).filter(|_| self.is_complete)
+            }
+            Kind::Commit => {
+                let mut is_done = copy.commit().await?;
+                while !is_done && self.protocol.is_legacy() {
+                    is_done = copy.commit().await?;
+                }
+                bare((!is_done).into())
+            }
+            Kind::Digests => Some((0, compare_digests(copy, number, &to_words(bytes)).await?)),
+            Kind::Checksums => Some(compare_checksums(copy, number, &to_words(bytes)).await?),
+            Kind::Compare => bare(self.compare_content(copy, number, bytes).await?),
+            Kind::Fetch => {
+                let block = copy.block(number).await?;
+                copy.check(number..number + 1).await?;
+                Some((0, if block.is_intact() { block.content().to_vec() } else { Vec::new() }))
+            }
+            Kind::Scrub => {
+                (number == 1).then(|| volume.scrub()).transpose()?;
+                bare(volume.is_scrubbing().into())
+            }
+            Kind::Alive | Kind::Seal | Kind::Grow => None,
+        })
+    }
+
+    /// A primary of 0.2.0 cannot tell whether its own block is damaged, so a complete copy is kept.
+    async fn compare_content(
+        &self,
+        copy: &LocalCopy,
+        group: u64,
+        hashes: &[u8],
+    ) -> io::Result<u64> {
+        let (blocks, volume) = (copy.read(legacy::blocks_of(group)).await, &self.writer.volume);
+        let differing = legacy::differing(&blocks, hashes);
+        if self.is_complete && differing.iter().any(|block| block.is_intact()) {
+            tracing::error!(volume = volume.name(), group, "this copy differs from the primary's");
+            return volume.input(mirror_core::Input::Mismatch).and(Err(fenced()));
+        }
+        Ok(differing.iter().map(|block| legacy::bit(block.number)).sum())
+    }
+}
+
+async fn compare_digests(copy: &LocalCopy, first: u64, other: &[u64]) -> io::Result<Vec<u8>> {
+    let regions = first..first.saturating_add(other.len() as u64);
+    let own = Some(copy.digests(regions.clone()).await).filter(|own| own.len() == other.len());
+    let pairs = regions.zip(own.ok_or_else(beyond_end)?.into_iter().zip(other));
+    let differing = pairs.filter(|(_, (own, other))| own.0 != **other || !own.is_settled());
+    Ok(to_bytes(differing.map(|(region, _)| region)))
+}
+
+/// Returns the number of conflicts, and the blocks that this copy needs.
+async fn compare_checksums(copy: &mut LocalCopy, region: u64, other: &[u64]) -> io::Result<Reply> {
+    if region >= copy.size() / REGION_BYTES || other.len() as u64 != REGION_BLOCKS {
+        return Err(beyond_end());
+    }
+    let wanted = |number: u64| Checksum(other[(number % REGION_BLOCKS) as usize]);
+    let (mut needed, mut unclear, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+    for (number, own) in blocks_of(region).zip(copy.checksums(region).await) {
+        match wanted(number) {
+            wanted if own.is_settled() && own == wanted.plain() => {}
+            wanted if own.is_damaged() && own == wanted => {}
+            wanted if own.is_settled() && !wanted.is_suspect() => needed.push(number),
+            _ => unclear.push(number),
+        }
+    }
+    for run in runs(unclear, REGION_BLOCKS) {
+        for block in copy.read(run).await {
+            let wanted = wanted(block.number);
+            if block.found == Some(wanted.plain()) {
+                copy.set_checksum(block.number, wanted.plain()).await?;
+                continue;
+            }
+            needed.push(block.number);
+            if wanted.is_suspect() && !block.bytes.is_empty() && !block.recorded.is_damaged() {
+                conflicts.push(block);
+            }
+        }
+    }
+    needed.sort_unstable();
+    copy.keep_conflicts(&conflicts).await?;
+    Ok((conflicts.len() as u64, to_bytes(needed)))
+}
+
+/// A damaged block never replaces a good one, or another damaged version of itself.
+async fn take_damaged(copy: &mut LocalCopy, number: u64, bytes: &[u8]) -> io::Result<()> {
+    let parts = bytes.split_first_chunk().filter(|(_, content)| content.len() == BLOCK_BYTES);
+    let (expected, content) = parts.ok_or_else(|| invalid("a damaged block has the wrong size"))?;
+    let (expected, own) =
+        (Checksum(u64::from_le_bytes(*expected)).plain(), copy.block(number).await?);
+    if own.found == Some(expected) {
+        return copy.set_checksum(number, expected).await;
+    } else if expected.is_known() && own.recorded.plain() == expected {
+        return copy.set_checksum(number, expected.damaged()).await;
+    } else if !expected.is_known() && !own.bytes.is_empty() {
+        copy.keep_conflicts(&[own]).await?;
+    }
+    copy.put_damaged(number, expected, content).await
 }

@@ -1,116 +1,129 @@
-//! The primary's copy during one term. It gives all replicas the writes in the order of its own image.
-//!
-//! The lock on the stream may be held while a socket is full. Take it before the volume's lock, never after.
+//! The primary's copy during one term. It gives all replicas the writes in the order of its own.
 
-use std::collections::BTreeMap;
-use std::io::{self, Write as _};
-use std::sync::{Mutex, MutexGuard};
+pub(crate) mod repair;
+pub(crate) mod stream;
 
-use gossip_core::id::NodeId;
-use mirror_core::{Baseline, DirtyRegions, Regions};
+use std::io;
+use std::ops::Range;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::channel::Output;
-use crate::frames::{Frame, Kind, Welcome};
-use crate::image::{Image, REGION_BYTES, Writer};
-use crate::{Term, locked};
+use mirror_core::{Millis, Position, Progress};
+
+use self::stream::Stream;
+use crate::frames::{Frame, Kind};
+use crate::storage::blocks::{position_words, runs, to_bytes};
+use crate::volume::access::Writer;
+use crate::{Term, Volume, locked};
 
 pub(crate) struct Source {
     pub(crate) term: Term,
-    writer: Writer,
-    stream: Mutex<Stream>,
+    pub(crate) writer: Writer,
+    pub(crate) began: Millis,
+    /// The count before its first flush, and its name in the lineage.
+    run: (u64, u64),
+    position: Mutex<Position>,
+    /// Since the last flush.
+    is_written: AtomicBool,
+    stream: tokio::sync::Mutex<Stream>,
 }
 
-pub(crate) struct Stream {
-    pub(crate) dirty: DirtyRegions<NodeId>,
-    /// The connected replicas.
-    pub(crate) outputs: BTreeMap<NodeId, Output>,
-    is_sealed: bool,
-}
-
-impl Stream {
-    /// A replica that fails is disconnected, and its link reports that.
-    fn broadcast(&mut self, frame: Frame<'_>) {
-        self.outputs.retain(|_, output| {
-            frame.write(output).is_ok() && (frame.kind == Kind::Write || output.flush().is_ok())
-        });
-    }
-
-    pub(crate) fn output(&mut self, node: NodeId) -> io::Result<&mut Output> {
-        Ok(self.outputs.get_mut(&node).ok_or(io::ErrorKind::BrokenPipe)?)
-    }
-
-    pub(crate) fn send(&mut self, node: NodeId, frame: Frame<'_>) -> io::Result<()> {
-        let output = self.output(node)?;
-        frame.write(output).and_then(|()| output.flush())
-    }
+/// A flush that has begun.
+#[derive(Clone, Copy)]
+pub(crate) struct Flush {
+    pub(crate) number: u64,
+    count: u64,
 }
 
 impl Source {
-    pub(crate) fn new(term: Term, writer: Writer) -> Self {
-        let dirty = DirtyRegions::new(writer.image.seal());
-        let stream = Stream { dirty, outputs: BTreeMap::new(), is_sealed: false };
-        Self { term, writer, stream: stream.into() }
+    pub(crate) fn new(term: Term, writer: Writer, start: Position, run: u64) -> Self {
+        let (began, (is_written, stream)) = (writer.volume.host().now(), Default::default());
+        Self {
+            term,
+            writer,
+            began,
+            run: (start.count, run),
+            position: start.into(),
+            is_written,
+            stream,
+        }
     }
 
-    pub(crate) fn image(&self) -> &Image {
-        &self.writer.image
+    /// Drops an interrupted resync. An in-sync copy is valid without it, since flushes waited for it.
+    pub(crate) async fn prepare(&self) -> io::Result<()> {
+        let mut copy = self.writer.lock().await?;
+        self.volume().check(copy.begin_resync(false).await)?;
+        self.volume().check(copy.commit().await).map(drop)
+    }
+
+    pub(crate) fn volume(&self) -> &Volume {
+        &self.writer.volume
+    }
+
+    pub(crate) fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn position(&self) -> Position {
+        *locked(&self.position)
     }
 
     /// Nothing is written while this is held.
-    pub(crate) fn stream(&self) -> MutexGuard<'_, Stream> {
-        locked(&self.stream)
+    pub(crate) async fn stream(&self) -> tokio::sync::MutexGuard<'_, Stream> {
+        self.stream.lock().await
     }
 
-    /// `check` runs under the lock, so a write of a revoked export cannot follow one of the next.
-    pub(crate) fn write(
-        &self,
-        offset: u64,
-        bytes: &[u8],
-        check: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut stream = self.stream();
-        check()?;
-        self.writer.write(offset, bytes)?;
-        stream.is_sealed = false;
-        let end = offset + bytes.len() as u64;
-        stream.dirty.mark(offset / REGION_BYTES..end.div_ceil(REGION_BYTES));
-        stream.broadcast(Frame { kind: Kind::Write, number: offset, bytes });
+    /// The export is checked under the lock, so a write of a revoked one cannot follow one of the next.
+    async fn begin_write(&self, export: u64) -> io::Result<tokio::sync::MutexGuard<'_, Stream>> {
+        let stream = self.stream().await;
+        self.volume().check_export(export)?;
+        self.is_written.store(true, Ordering::SeqCst);
+        Ok(stream)
+    }
+
+    pub(crate) async fn write(&self, export: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut stream = self.begin_write(export).await?;
+        let (number, bytes) =
+            self.volume().check(self.writer.lock().await?.write(offset, bytes).await)?;
+        stream.broadcast(Frame { kind: Kind::Write, number, bytes: &bytes }).await;
         Ok(())
     }
 
-    pub(crate) fn send_flush(&self, flush: u64) {
-        self.stream().broadcast(Frame::new(Kind::Flush, flush));
-    }
-
-    /// Sends all later writes to the replica. Returns the regions that must be compared.
-    pub(crate) fn attach(
-        &self,
-        node: NodeId,
-        welcome: &Welcome,
-        output: Output,
-    ) -> io::Result<Regions> {
-        let (mut stream, identity) = (self.stream(), (welcome.incarnation, welcome.image));
-        let is_untouched = welcome.mount_mark == self.image().mount_mark()?;
-        let checkpoint = welcome.checkpoint.filter(|_| is_untouched);
-        let baseline = Baseline { identity, checkpoint, seal: welcome.seal };
-        let regions = stream.dirty.attach(node, baseline, self.image().region_count());
-        stream.outputs.insert(node, output);
-        stream.broadcast(Frame::new(Kind::Grow, self.image().size()));
-        Ok(regions)
-    }
-
-    pub(crate) fn grow(&self, size: u64) -> io::Result<()> {
-        let mut stream = self.stream();
-        self.image().allocate(size).map(|()| stream.broadcast(Frame::new(Kind::Grow, size)))
-    }
-
-    /// Marks the copies as equal, so that the next term need not compare them. False if they are marked.
-    pub(crate) fn seal(&self) -> io::Result<bool> {
-        let (mut stream, seal) = (self.stream(), rand::random());
-        if std::mem::replace(&mut stream.is_sealed, true) {
-            return Ok(false);
+    pub(crate) async fn discard(&self, export: u64, blocks: Range<u64>) -> io::Result<()> {
+        let mut stream = self.begin_write(export).await?;
+        let freed = self.volume().check(self.writer.lock().await?.discard(blocks).await)?;
+        for run in runs(freed, u64::MAX) {
+            for connection in stream.0.values_mut() {
+                let _reported_by_its_link = connection.discard(run.clone()).await;
+            }
         }
-        stream.broadcast(Frame::new(Kind::Seal, seal));
-        self.writer.set_seal(seal).map(|()| true)
+        Ok(())
+    }
+
+    /// Syncs this disk while the replicas sync theirs.
+    pub(crate) async fn begin_flush(&self) -> io::Result<Flush> {
+        let mut stream = self.stream().await;
+        let number = self.volume().report(self, Progress::Flush)?;
+        locked(&self.position).count += u64::from(self.is_written.swap(false, Ordering::SeqCst));
+        let position = self.position();
+        let bytes = &to_bytes(position_words(position));
+        stream.broadcast(Frame { kind: Kind::Flush, number, bytes }).await;
+        self.volume().check(self.writer.lock().await?.flush(position).await)?;
+        self.volume().report(self, Progress::Synced(number))?;
+        Ok(Flush { number, count: position.count })
+    }
+
+    pub(crate) fn acknowledge(&self, flush: Flush) {
+        let acknowledged = &mut locked(&self.position).acknowledged;
+        if flush.count > self.run.0.max(acknowledged.0) {
+            *acknowledged = (flush.count, self.run.1);
+        }
+    }
+
+    pub(crate) async fn grow(&self, size: u64) -> io::Result<()> {
+        let mut stream = self.stream().await;
+        self.writer.grow(size).await?;
+        stream.broadcast(Frame::new(Kind::Grow, size)).await;
+        Ok(())
     }
 }

@@ -3,6 +3,8 @@
 //! ```text
 //! mirrors/ID/state       votes and the newest record
 //! mirrors/ID/image       the copy: an ext4 file system, with the volume's files in `data`
+//! mirrors/ID/checksums   one for each block, with the latest in `intent`
+//! mirrors/ID/staging-*   a resync that has not ended
 //! mirrors/ID.new/        a volume that the cluster does not know yet
 //! mirrors/ID.snapshot/   a mounted snapshot, while a backup reads it
 //! volumes/.mirror-ID     where the primary mounts it
@@ -16,11 +18,10 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use gossip_core::id::NodeId;
-use mirror_core::{Era, Stored};
 
-use crate::image::{IMAGE, Image};
-use crate::state_file::StateFile;
-use crate::{Record, mounts};
+use crate::daemon::system::{System, block_on};
+use crate::mounts;
+use crate::storage::IMAGE;
 
 /// Starts the names of exported files.
 pub(crate) const DEVICE: &str = "device-";
@@ -101,7 +102,11 @@ impl Store {
         let draft = Draft { directory: self.draft_directory(id) };
         self.create()?;
         create_directory(&draft.directory)?;
-        Image::create(&draft.directory, size)?.acquire()?.commit()?;
+        block_on(async {
+            let directory = System::directory(&draft.directory)?;
+            directory.check_space(size).await?;
+            directory.open(IMAGE).await?.allocate(size).await
+        })?;
         mounts::format(&draft.directory.join(IMAGE))?;
         mounts::attach(&draft.directory.join(IMAGE), &draft.root())?;
         fs::create_dir(draft.data())?;
@@ -143,15 +148,8 @@ impl Draft {
         rustix::fs::syncfs(File::open(self.root())?)?;
         mounts::detach(&self.root())?;
         mounts::await_release(&self.directory.join(IMAGE))?;
-        let image = Image::open(&self.directory)?.ok_or(io::ErrorKind::NotFound)?;
-        // Formatting may have punched holes.
-        image.allocate(image.size())?;
-        let (mut file, _) = StateFile::open(&self.directory, node, Some(&image))?;
-        let incarnation = rand::random();
-        file.save(&Stored::new(
-            incarnation,
-            Some(Record::first(Era(0, node), incarnation, min_copies)),
-        ))
+        let host = std::sync::Arc::new(System::new(&self.directory, None)?);
+        block_on(crate::create_first_state(host, self.directory, node, min_copies))
     }
 }
 
@@ -166,12 +164,4 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
 
 pub(crate) fn or_absent(result: io::Result<()>) -> io::Result<()> {
     result.err().filter(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
-}
-
-/// A file keeps it through a rename. A copy or a restored file has another.
-pub(crate) fn fingerprint(file: &File) -> io::Result<u64> {
-    use rustix::fs::{AtFlags, StatxFlags};
-    let stat =
-        rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::BTIME)?;
-    Ok(runtime::volume::fingerprint(&stat))
 }

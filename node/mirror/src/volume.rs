@@ -1,106 +1,128 @@
-//! Drives one volume's machine, and makes the source, links and export follow it after every input.
+//! One volume on one node. After every input of its machine, the source, links and export follow it.
 //!
-//! Any disk error closes the volume. To its peers that is a crash, which the protocol survives.
+//! The lock on the state is never held during I/O. A failed write or sync closes the volume. To its
+//! peers that is a crash, which the protocol survives.
 
-use std::collections::BTreeMap;
+pub(crate) mod access;
+pub(crate) mod scrub;
+mod state;
+mod upkeep;
+mod voter;
+
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use gossip_core::id::NodeId;
-use mirror_core::{Effect, Incarnation, Input, Machine, Progress};
+use mirror_core::{Era, Input, Machine, Millis, Progress, Stored};
+use tokio::sync::{Notify, RwLock};
 
-use crate::frames::{Greeting, Welcome};
-use crate::image::{Image, Writer, fenced};
-use crate::link::{Handle, Link};
+use self::access::Writer;
+use self::state::State;
+use self::upkeep::Upkeep;
+use self::voter::{Message, Voter};
+use crate::frames::Greeting;
+use crate::host::{Host, Socket};
 use crate::peers::Peers;
-use crate::snapshot::Snapshot;
 use crate::source::Source;
-use crate::state_file::StateFile;
-use crate::{Goal, Term, VolumePlan, VolumeStatus, locked, now, unix_seconds};
+use crate::storage::IMAGE;
+use crate::storage::copy::{LocalCopy, Summary};
+use crate::storage::disk::{Directory, Disk};
+use crate::storage::snapshot::Snapshot;
+use crate::storage::state_file::StateFile;
+use crate::{Goal, Record, Term, VolumePlan, VolumeStatus, fenced, locked};
 
-const TICK: Duration = Duration::from_millis(100);
-const STAMP_EVERY: Duration = Duration::from_secs(10);
-const VERIFY_EVERY_S: u64 = 7 * 24 * 3600;
-
-pub(crate) struct Volume {
+pub struct Volume {
     pub(crate) id: u64,
-    pub(crate) directory: PathBuf,
     pub(crate) peers: Arc<Peers>,
     /// When and why it was closed.
-    pub(crate) closed: OnceLock<(Instant, String)>,
-    this: Weak<Self>,
+    pub(crate) closed: OnceLock<(Millis, String)>,
+    /// Held while a stream is admitted, so that those to a hung disk do not pile up.
+    pub(crate) admission: tokio::sync::Mutex<()>,
+    directory: Directory,
     state: Mutex<State>,
-    /// Signalled when a flush is released or the export ends.
-    changed: Condvar,
-    is_written: AtomicBool,
+    copy: RwLock<Option<LocalCopy>>,
+    /// Signalled when a flush is released, a save ends, or the lease or the export changes.
+    changed: Notify,
+    unsaved: Notify,
+    needs_upkeep: Notify,
+    this: Weak<Self>,
+    /// Its background tasks own this.
+    in_use: Weak<()>,
 }
 
-struct State {
-    machine: Machine<NodeId>,
-    file: StateFile,
-    image: Option<Arc<Image>>,
-    source: Option<Arc<Source>>,
-    links: BTreeMap<NodeId, Arc<Handle>>,
-    export: Option<u64>,
-    snapshot: Weak<Snapshot>,
+impl std::fmt::Debug for Volume {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Volume").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
-impl State {
-    fn has_source(&self, source: &Arc<Source>) -> bool {
-        self.source.as_ref().is_some_and(|own| Arc::ptr_eq(own, source))
-    }
-
-    fn released(&self) -> u64 {
-        self.machine.tenure().map_or(0, |tenure| tenure.released())
-    }
-
-    fn end_term(&mut self) {
-        self.links
-            .values()
-            .filter_map(|link| locked(&link.socket).take())
-            .for_each(|socket| socket.close());
-        (self.source, self.export, self.links) = (None, None, BTreeMap::new());
-        self.image.iter().for_each(|image| image.fence());
-    }
-
-    fn set_image(&mut self, image: Option<Arc<Image>>) -> io::Result<()> {
-        self.image.iter().for_each(|old| old.fence());
-        (self.file.header.image, self.image) = (image.as_deref().map(Image::fingerprint), image);
-        self.file.save(self.machine.stored())
-    }
+/// Records a node as the primary of a new volume, whose image is in the directory.
+pub async fn create_first_state(
+    host: Arc<dyn Host>,
+    path: PathBuf,
+    node: NodeId,
+    min_copies: u8,
+) -> io::Result<()> {
+    let (incarnation, directory) = (host.random(), Directory { disk: Disk::new(host), path });
+    let image = directory.open(IMAGE).await?;
+    // Formatting may have punched holes.
+    image.allocate(image.metadata().await?.length).await?;
+    let (mut file, header, _) = StateFile::open(&directory, node, Some(&image)).await?;
+    let record = Record::first(Era(0, node), incarnation, min_copies);
+    file.save(header, &Stored::new(incarnation, Some(record))).await
 }
 
 impl Volume {
-    pub(crate) fn open(id: u64, directory: PathBuf, peers: &Arc<Peers>) -> io::Result<Arc<Self>> {
-        crate::store::create_directory(&directory)?;
-        let image = Image::open(&directory)?;
-        let (file, stored) = StateFile::open(&directory, peers.config.node, image.as_deref())?;
-        let machine = Machine::start(peers.config.node, now(), rand::random(), stored);
-        let state = State {
-            machine,
-            file,
-            image,
-            source: None,
-            links: BTreeMap::new(),
-            export: None,
-            snapshot: Weak::new(),
-        }
-        .into();
+    pub(crate) async fn open(
+        id: u64,
+        directory: Directory,
+        peers: Arc<Peers>,
+    ) -> io::Result<Arc<Self>> {
+        directory.create().await?;
+        let image = match directory.exists(IMAGE).await? {
+            true => Some(directory.reopen(IMAGE).await?),
+            false => None,
+        };
+        let (mut file, mut header, stored) =
+            StateFile::open(&directory, peers.me, image.as_ref()).await?;
+        let copy = match image {
+            Some(image) => {
+                Some(LocalCopy::open(&directory, image, id, header.has_checksums).await?)
+            }
+            None => None,
+        };
+        header.has_checksums = true;
+        file.save(header, &stored).await?;
+        let (host, in_use) = (Arc::clone(&directory.disk.host), Arc::new(()));
+        let machine = Machine::start(peers.me, host.now(), host.random(), stored);
+        let summary = copy.as_ref().map(LocalCopy::summary);
         let volume = Arc::new_cyclic(|this| Self {
             id,
-            directory,
-            peers: Arc::clone(peers),
+            peers,
             closed: OnceLock::new(),
+            admission: ().into(),
+            directory,
+            state: State::new(Voter::new(machine, header, host.now())).into(),
+            copy: copy.into(),
+            changed: Notify::new(),
+            unsaved: Notify::new(),
+            needs_upkeep: Notify::new(),
             this: this.clone(),
-            state,
-            changed: Condvar::new(),
-            is_written: false.into(),
+            in_use: Arc::downgrade(&in_use),
         });
-        let ticking = Arc::clone(&volume);
-        std::thread::spawn(move || ticking.check(ticking.tick()));
+        volume.note_summary(summary)?;
+        let (own, token, state_file) =
+            (Arc::clone(&volume), Arc::clone(&in_use), file.file.clone());
+        host.spawn(Box::pin(async move {
+            Upkeep::default().run(&own, state_file).await;
+            drop(token);
+        }));
+        let own = Arc::clone(&volume);
+        host.spawn(Box::pin(async move {
+            let _closed = upkeep::save_state(&own, file).await;
+            drop(in_use);
+        }));
         Ok(volume)
     }
 
@@ -108,28 +130,41 @@ impl Volume {
         format!("{:016x}", self.id)
     }
 
+    pub(crate) fn host(&self) -> &dyn Host {
+        self.directory.host()
+    }
+
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         Some(locked(&self.state)).filter(|_| self.closed.get().is_none()).ok_or_else(fenced)
     }
 
-    pub(crate) fn close(&self, reason: &str) {
-        self.close_locked(&mut locked(&self.state), reason);
-    }
-
-    fn close_locked(&self, state: &mut State, reason: &str) {
-        if self.closed.set((Instant::now(), reason.to_owned())).is_ok() {
-            tracing::warn!(volume = self.name(), reason, "closed a volume");
-            state.end_term();
-            state.image = None;
-            // It would not see the writes to the image once that is opened again.
-            if let Some(snapshot) = state.snapshot.upgrade() {
-                snapshot.fail(reason);
+    async fn wait_for<T>(&self, condition: impl Fn(&State) -> Option<T>) -> io::Result<T> {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(result) = condition(&*self.state()?) {
+                return Ok(result);
             }
-            self.changed.notify_all();
+            changed.await;
         }
     }
 
-    /// Takes the result of a disk operation.
+    pub(crate) fn close(&self, reason: &str) {
+        let mut state = locked(&self.state);
+        if self.closed.set((self.host().now(), reason.to_owned())).is_ok() {
+            tracing::warn!(volume = self.name(), reason, "closed a volume");
+            state.fence();
+            self.changed.notify_waiters();
+            self.unsaved.notify_one();
+            self.needs_upkeep.notify_one();
+        }
+    }
+
+    /// Whether it is closed, and none of its writes is still waiting for the disk.
+    pub(crate) fn is_released(&self) -> bool {
+        self.in_use.strong_count() == 0
+    }
+
+    /// Takes the result of a change on disk.
     pub(crate) fn check<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::ConnectionAborted {
@@ -138,51 +173,47 @@ impl Volume {
         })
     }
 
-    fn tick(&self) -> io::Result<()> {
-        let mut stamped = Instant::now();
-        loop {
-            let mut state = self.state()?;
-            if state.file.is_deleted()?
-                || state.image.as_deref().map_or(Ok(false), Image::is_damaged)?
-            {
-                return Err(io::Error::other("its files were deleted or truncated"));
-            }
-            let is_due =
-                stamped.elapsed() >= STAMP_EVERY && self.is_written.swap(false, Ordering::Relaxed);
-            stamped = if is_due { Instant::now() } else { stamped };
-            self.drive(&mut state, if is_due { Input::Stamp } else { Input::Tick })?;
-            let verifies = !state.links.is_empty()
-                && unix_seconds().abs_diff(state.file.header.verified) > VERIFY_EVERY_S;
-            drop(state);
-            if verifies {
-                self.verify()?;
-            }
-            std::thread::sleep(TICK);
+    pub(crate) fn tick(&self, is_hung: bool) -> io::Result<()> {
+        let mut state = self.state()?;
+        if std::mem::replace(&mut state.voter.is_hung, is_hung) != is_hung {
+            let change = if is_hung { "makes no progress" } else { "works again" };
+            tracing::warn!(volume = self.name(), "the disk {change}");
         }
+        state.links.values().for_each(|link| link.check_silence(self.host().now()));
+        self.drive(&mut state, Input::Tick);
+        Ok(())
     }
 
-    pub(crate) fn note_write(&self) {
-        self.is_written.store(true, Ordering::Relaxed);
+    pub(crate) fn receive(&self, from: NodeId, message: Message) -> io::Result<()> {
+        let mut state = self.state()?;
+        if let Some(link) = state.links.get(&from) {
+            link.hear(self.host().now(), message.process());
+        }
+        self.drive(&mut state, Input::Message(from, message));
+        Ok(())
     }
 
     pub(crate) fn input(&self, input: Input<NodeId>) -> io::Result<()> {
-        self.drive(&mut *self.state()?, input)
+        self.state().map(|mut state| self.drive(&mut state, input))
     }
 
-    fn drive(&self, state: &mut State, input: Input<NodeId>) -> io::Result<()> {
-        let (before, version, mut effects) = (
-            (state.released(), state.export),
-            state.machine.record().map(|record| record.version),
-            Vec::new(),
-        );
-        let incarnation = state.machine.stored().incarnation;
-        state.machine.handle(now(), input, &mut effects);
-        let result = self
-            .check_incarnation(state, incarnation)
-            .and_then(|()| self.perform(state, effects))
-            .and_then(|()| self.follow(state));
+    fn send(&self, messages: Vec<(NodeId, Message)>) {
+        messages.into_iter().for_each(|(to, message)| self.peers.send(to, (self.id, message)));
+    }
+
+    fn drive(&self, state: &mut State, input: Input<NodeId>) {
+        let version = state.machine().record().map(|record| record.version);
+        let incarnation = state.machine().stored().incarnation;
+        self.send(state.voter.handle(self.host().now(), input));
+        if state.machine().stored().incarnation != incarnation {
+            tracing::warn!(
+                volume = self.name(),
+                "this disk was restored, so its copy needs a resync"
+            );
+            state.fence();
+        }
         if let Some(record) =
-            state.machine.record().filter(|record| Some(record.version) != version)
+            state.machine().record().filter(|record| Some(record.version) != version)
         {
             let in_sync = Vec::from_iter(record.in_sync.keys().map(NodeId::short)).join(",");
             tracing::info!(
@@ -194,142 +225,124 @@ impl Volume {
                 "new record"
             );
         }
-        if before != (state.released(), state.export) {
-            self.changed.notify_all();
-        }
-        result.inspect_err(|error| self.close_locked(state, &error.to_string()))
+        self.follow(state);
     }
 
-    fn check_incarnation(&self, state: &State, before: Incarnation) -> io::Result<()> {
-        if state.machine.stored().incarnation == before {
-            return Ok(());
+    /// Call it after every change of the state.
+    fn follow(&self, state: &mut State) {
+        for link in state.follow(self.host().now()) {
+            self.host().spawn(Box::pin(link.run()));
         }
-        tracing::warn!(volume = self.name(), "this disk was restored, so its copy needs a resync");
-        state.image.as_deref().map_or(Ok(()), Image::invalidate)
+        if state.take_change(self.host().now()) {
+            self.changed.notify_waiters();
+        }
+        if state.voter.needs_save() {
+            self.unsaved.notify_one();
+        }
+        if state.due_source().is_some() || state.has_surplus_copy() {
+            self.needs_upkeep.notify_one();
+        }
     }
 
-    fn perform(&self, state: &mut State, effects: Vec<Effect<NodeId>>) -> io::Result<()> {
-        for effect in effects {
-            match effect {
-                Effect::Save => state.file.save(state.machine.stored())?,
-                Effect::Send(node, message) => self.peers.send(node, (self.id, message)),
-            }
+    pub(crate) fn summary(&self) -> Summary {
+        locked(&self.state).summary.unwrap_or_default()
+    }
+
+    fn note_summary(&self, summary: Option<Summary>) -> io::Result<()> {
+        let mut state = self.state()?;
+        let old = std::mem::replace(&mut state.summary, summary).unwrap_or_default();
+        let new = summary.unwrap_or_default();
+        if new.counts.repaired > old.counts.repaired {
+            let now = self.host().unix_seconds();
+            let count = state.recent_repairs(now) + new.counts.repaired - old.counts.repaired;
+            state.voter.change_header(|header| header.repairs = (count, now));
+            self.follow(&mut state);
+        }
+        if new.counts.found > old.counts.found {
+            tracing::warn!(volume = self.name(), blocks = new.counts.found, "this copy has damage");
+        }
+        if new.position != old.position {
+            self.drive(&mut state, Input::Position(new.position));
         }
         Ok(())
     }
 
-    fn follow(&self, state: &mut State) -> io::Result<()> {
-        let term = state.machine.tenure().and(state.machine.record()).map(crate::Record::term);
-        if term != state.source.as_ref().map(|source| source.term) {
-            state.end_term();
-            if let Some(term) = term {
-                let writer = state.image.as_ref().ok_or(io::ErrorKind::NotFound)?.acquire()?;
-                // An in-sync copy is valid even if a resync was interrupted: flushes waited for it.
-                writer.commit()?;
-                state.source = Some(Source::new(term, writer).into());
-            }
-        }
-        if state.image.is_some() && state.machine.is_surplus() {
-            state.set_image(None)?;
-            Image::delete(&self.directory)?;
-        }
-        let (Some(source), Some(tenure), Some(record)) =
-            (&state.source, state.machine.tenure(), state.machine.record())
-        else {
-            return Ok(());
-        };
-        let dropped = state.links.iter().filter(|(node, _)| !tenure.has_link(**node));
-        dropped
-            .filter_map(|(_, link)| locked(&link.socket).take())
-            .for_each(|socket| socket.close());
-        if !state.machine.may_serve(now()) {
-            if state.export.take().is_some() {
-                tracing::warn!(volume = self.name(), "the lease has expired");
-            }
-            return Ok(());
-        }
-        for node in record.holders.iter().filter(|node| **node != record.primary) {
-            if !state.links.contains_key(node)
-                && let Some(volume) = self.this.upgrade()
-            {
-                let link = Link {
-                    volume,
-                    source: Arc::clone(source),
-                    node: *node,
-                    handle: Arc::clone(state.links.entry(*node).or_default()),
-                };
-                std::thread::spawn(move || link.run());
-            }
-        }
-        Ok(())
+    /// Records the image's fingerprint on disk.
+    async fn save_image(&self, image: Option<u64>) -> io::Result<()> {
+        self.state()?.voter.change_header(|header| header.image = image);
+        self.unsaved.notify_one();
+        self.await_durable().await
+    }
+
+    async fn await_durable(&self) -> io::Result<()> {
+        self.wait_for(|state| state.voter.is_durable().then_some(())).await
+    }
+
+    pub(crate) fn source(&self) -> Option<Arc<Source>> {
+        locked(&self.state).source.clone()
+    }
+
+    fn state_of(&self, source: &Source) -> io::Result<MutexGuard<'_, State>> {
+        Some(self.state()?).filter(|state| state.writer == source.writer.number).ok_or_else(fenced)
     }
 
     /// A link that gets `false` ends. Only then can another start for its replica.
-    pub(crate) fn keeps_link(&self, source: &Arc<Source>, node: NodeId) -> bool {
-        let Some(mut state) = self.state().ok().filter(|state| state.has_source(source)) else {
-            return false;
-        };
-        let is_kept = state.machine.may_serve(now())
-            && state.machine.record().is_some_and(|record| record.holders.contains(&node));
+    pub(crate) fn keeps_link(&self, source: &Source, node: NodeId) -> bool {
+        let Ok(mut state) = self.state_of(source) else { return false };
+        let is_kept = state.machine().may_serve(self.host().now())
+            && state.machine().record().is_some_and(|record| record.holders.contains(&node));
         state.links.retain(|other, _| is_kept || *other != node);
         is_kept
     }
 
     /// Returns the number of the last flush that has begun.
-    pub(crate) fn report(
-        &self,
-        source: &Arc<Source>,
-        progress: Progress<NodeId>,
-    ) -> io::Result<u64> {
-        let mut state =
-            Some(self.state()?).filter(|state| state.has_source(source)).ok_or_else(fenced)?;
-        self.drive(&mut state, Input::Progress(progress))?;
-        state.machine.tenure().map(|tenure| tenure.issued()).ok_or_else(fenced)
-    }
-
-    /// Syncs this disk while the replicas sync theirs.
-    pub(crate) fn begin_flush(&self, source: &Arc<Source>) -> io::Result<u64> {
-        let flush = self.report(source, Progress::Flush)?;
-        source.send_flush(flush);
-        self.check(source.image().sync())?;
-        self.report(source, Progress::Synced(flush)).map(|_| flush)
-    }
-
-    pub(crate) fn await_flush(&self, export: u64, flush: u64) -> io::Result<()> {
-        let is_waiting =
-            |state: &mut State| state.export == Some(export) && state.released() < flush;
-        let state = self
-            .changed
-            .wait_while(self.state()?, is_waiting)
-            .unwrap_or_else(PoisonError::into_inner);
-        (state.export == Some(export)).then_some(()).ok_or_else(fenced)
+    pub(crate) fn report(&self, source: &Source, progress: Progress<NodeId>) -> io::Result<u64> {
+        let mut state = self.state_of(source)?;
+        self.drive(&mut state, Input::Progress(progress));
+        state.machine().tenure().map(|tenure| tenure.issued()).ok_or_else(fenced)
     }
 
     pub(crate) fn begin_export(&self) -> io::Result<(Arc<Source>, u64)> {
-        let mut state = self.state()?;
-        let source =
-            state.source.clone().filter(|_| state.machine.may_serve(now())).ok_or_else(fenced)?;
-        self.changed.notify_all();
-        Ok((source, *state.export.insert(rand::random())))
+        let (mut state, export) = (self.state()?, self.host().random());
+        let source = state
+            .source
+            .clone()
+            .filter(|_| state.may_serve(self.host().now()))
+            .ok_or_else(fenced)?;
+        state.export = Some(export);
+        self.follow(&mut state);
+        Ok((source, export))
     }
 
     pub(crate) fn check_export(&self, export: u64) -> io::Result<()> {
         (self.state()?.export == Some(export)).then_some(()).ok_or_else(fenced)
     }
 
+    /// Waits for the lease, and for a flush to succeed. Fails once the export has ended.
+    pub(crate) async fn await_export(&self, export: u64, flush: Option<u64>) -> io::Result<()> {
+        let is_ready = |state: &State| {
+            let is_flushed = flush.is_none_or(|flush| state.released >= flush);
+            let is_ready = is_flushed && state.may_serve(self.host().now());
+            (is_ready || state.export != Some(export)).then_some(())
+        };
+        self.wait_for(is_ready).await?;
+        self.check_export(export)
+    }
+
     pub(crate) fn end_export(&self, export: u64) {
         locked(&self.state).export.take_if(|own| *own == export);
-        self.changed.notify_all();
+        self.changed.notify_waiters();
     }
 
     /// Only a serving primary is known to have every acknowledged write. The snapshot outlives its term.
-    pub(crate) fn begin_snapshot(&self) -> io::Result<Arc<Snapshot>> {
-        let mut state = self.state()?;
-        let image = state.image.as_ref().filter(|_| state.machine.may_serve(now()));
-        let snapshot = image
-            .ok_or_else(|| io::Error::other("this node is not its active primary"))?
-            .snapshot()?;
-        state.snapshot = Arc::downgrade(&snapshot);
+    pub(crate) async fn begin_snapshot(&self) -> io::Result<Arc<Snapshot>> {
+        let mut copy = self.lock_copy().await?;
+        if !self.state()?.may_serve(self.host().now()) {
+            return Err(io::Error::other("this node is not its active primary"));
+        }
+        let snapshot = Arc::new(Snapshot::new(self.directory.clone(), copy.size()).await?);
+        copy.attach_snapshot(&snapshot).await;
+        self.state()?.snapshot = Arc::downgrade(&snapshot);
         Ok(snapshot)
     }
 
@@ -337,162 +350,110 @@ impl Volume {
         self.state()?.snapshot.upgrade().ok_or_else(|| io::Error::other("its snapshot was lost"))
     }
 
-    pub(crate) fn check_primary(&self, (node, term): (NodeId, Term)) -> io::Result<()> {
-        (self.state()?.machine.accepts(node, term) && self.peers.is_member(&node))
-            .then_some(())
-            .ok_or_else(fenced)
+    /// With this node's incarnation.
+    pub(crate) async fn greeting(&self, to: NodeId) -> io::Result<(Greeting, u64)> {
+        self.wait_for(|state| {
+            let greeting = || (state.voter.greeting(to), state.machine().stored().incarnation);
+            state.voter.is_durable().then(greeting)
+        })
+        .await
     }
 
-    pub(crate) fn is_in_sync(&self) -> io::Result<bool> {
-        Ok(self.state()?.machine.is_in_sync())
-    }
-
-    pub(crate) fn greeting(&self, to: NodeId) -> io::Result<Greeting> {
-        Ok(self.state()?.machine.greeting(to))
-    }
-
-    pub(crate) fn take_greeting(&self, from: NodeId, greeting: Greeting) -> io::Result<()> {
-        greeting.map_or(Ok(()), |message| self.input(Input::Message(from, message)))
-    }
-
-    /// The writer must have synced the image.
-    pub(crate) fn save_checkpoint(&self, writer: &Writer, checkpoint: u64) -> io::Result<()> {
-        let state = &mut *self.state()?;
-        writer.check()?;
-        state.file.header.checkpoint = Some(checkpoint);
-        state.file.save(state.machine.stored())
-    }
-
-    /// Gives the image to a new stream of the primary.
-    pub(crate) fn admit(
-        &self,
-        (node, term): (NodeId, Term),
+    /// Gives the copy to a new stream of the primary, and creates it if there is none.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        primary: (NodeId, Term),
         size: u64,
-        greeting: Greeting,
-    ) -> io::Result<(Writer, Welcome)> {
-        self.take_greeting(node, greeting)?;
-        let mut state = self.state()?;
-        if !state.machine.accepts(node, term) {
-            return Err(io::Error::other("its copy has diverged, or it has another record"));
+        socket: Arc<dyn Socket>,
+    ) -> io::Result<Writer> {
+        let writer =
+            Writer { volume: Arc::clone(self), number: self.state()?.admit(primary, socket)? };
+        self.await_durable().await?;
+        let mut slot = self.copy.write().await;
+        writer.check()?;
+        if slot.is_none() {
+            let copy = slot.insert(LocalCopy::create(&self.directory, size, self.id).await?);
+            self.note_summary(Some(copy.summary()))?;
+            let found = self.check(copy.file().metadata().await)?;
+            self.save_image(Some(found.fingerprint)).await?;
         }
-        let image = state.image.clone().map_or_else(|| Image::create(&self.directory, size), Ok)?;
-        if state.image.is_none() {
-            state
-                .set_image(Some(Arc::clone(&image)))
-                .inspect_err(|error| self.close_locked(&mut state, &error.to_string()))?;
-        }
-        if image.size() < size {
-            image.allocate(size)?;
-        }
-        let (writer, incarnation) = (image.acquire()?, state.machine.stored().incarnation);
-        writer.begin_resync()?;
-        Ok((
-            writer,
-            Welcome {
-                incarnation,
-                image: image.fingerprint(),
-                seal: image.seal(),
-                mount_mark: image.mount_mark()?,
-                checkpoint: state.file.header.checkpoint,
-                greeting: state.machine.greeting(node),
-            },
-        ))
+        Ok(writer)
     }
 
     pub(crate) fn apply(&self, plan: &VolumePlan) -> io::Result<()> {
-        let Some(source) = self.state()?.source.clone() else { return Ok(()) };
-        if let Some((_, goal)) = plan.goal.as_ref().filter(|(term, _)| *term == source.term) {
-            self.set_goal(&source, goal.clone())?;
-        }
-        if source.image().size() < plan.size { source.grow(plan.size) } else { Ok(()) }
-    }
-
-    fn set_goal(&self, source: &Arc<Source>, goal: Goal) -> io::Result<()> {
-        if goal.primary != self.peers.config.node {
-            self.seal(source)?;
-        }
-        let mut state =
-            Some(self.state()?).filter(|state| state.has_source(source)).ok_or_else(fenced)?;
-        self.drive(&mut state, Input::Goal(goal))
-    }
-
-    fn seal(&self, source: &Arc<Source>) -> io::Result<()> {
-        self.state()?.export = None;
-        self.changed.notify_all();
-        if self.check(source.seal())? { self.begin_flush(source).map(drop) } else { Ok(()) }
-    }
-
-    /// Starts to hand over to any current replica. Returns whether that is still to be awaited.
-    pub(crate) fn step_down(&self) -> io::Result<bool> {
-        let state = self.state()?;
-        let (Some(source), Some(tenure), Some(record)) =
-            (state.source.clone(), state.machine.tenure(), state.machine.record())
-        else {
-            return Ok(false);
-        };
-        let Some(primary) = record.in_sync.keys().copied().find(|node| tenure.is_current(*node))
-        else {
-            return Ok(false);
-        };
-        let voters = record.voters.keys().copied().filter(|_| record.voters.len() > 1).collect();
-        let goal = Goal {
-            primary,
-            holders: record.holders.clone(),
-            voters,
-            min_copies: record.min_copies,
-        };
-        drop(state);
-        self.set_goal(&source, goal).map(|()| true)
-    }
-
-    pub(crate) fn promote(&self) -> io::Result<()> {
         let mut state = self.state()?;
-        let image = state.image.clone().ok_or_else(|| io::Error::other("this node has no copy"))?;
-        state.end_term();
-        if image.is_incomplete() {
+        state.wanted_size = plan.size;
+        let term = state.source.as_ref().map(|source| source.term);
+        if let Some((_, goal)) = plan.goal.as_ref().filter(|(of, _)| Some(*of) == term) {
+            self.set_goal(&mut state, goal.clone());
+        }
+        Ok(())
+    }
+
+    /// A handover begins once the last writes are flushed, so its goal must be repeated.
+    fn set_goal(&self, state: &mut State, mut goal: Goal) {
+        if goal.primary != self.peers.me {
+            state.export = None;
+            if state.source.as_ref().is_some_and(|source| source.is_written()) {
+                goal.primary = self.peers.me;
+                self.needs_upkeep.notify_one();
+            }
+        }
+        self.drive(state, Input::Goal(goal));
+    }
+
+    /// Starts to hand over to any current replica. Repeat it for as long as it returns true.
+    pub(crate) fn step_down(&self) -> io::Result<bool> {
+        let mut state = self.state()?;
+        let Some(goal) = state.handover_goal() else { return Ok(!state.voter.is_durable()) };
+        self.set_goal(&mut state, goal);
+        Ok(true)
+    }
+
+    /// Makes this copy the primary, whatever it lacks.
+    pub async fn promote(&self) -> io::Result<()> {
+        self.state()?.summary.ok_or_else(|| io::Error::other("this node has no copy"))?;
+        let copy = self.lock_copy().await?;
+        if copy.summary().is_incomplete {
             return Err(io::Error::other("the copy is incomplete"));
         }
-        self.drive(&mut state, Input::Force(unix_seconds().try_into().unwrap_or(0)))
+        self.input(Input::Force(self.host().unix_seconds().try_into().unwrap_or(0)))?;
+        self.await_durable().await
     }
 
-    /// Deletes a diverged copy and closes the volume. It opens with a new incarnation.
-    pub(crate) fn discard(&self) -> io::Result<()> {
-        let mut state = Some(self.state()?)
-            .filter(|state| state.machine.stored().is_diverged)
-            .ok_or_else(|| io::Error::other("the copy has not diverged"))?;
-        self.close_locked(&mut state, "its copy was discarded");
-        Image::delete(&self.directory)
+    /// Deletes a diverged copy and closes the volume.
+    pub(crate) async fn discard(&self) -> io::Result<()> {
+        let mut copy = self.copy.write().await;
+        if !self.state()?.machine().stored().is_diverged {
+            return Err(io::Error::other("the copy has not diverged"));
+        }
+        self.close("its copy was discarded");
+        *copy = None;
+        LocalCopy::delete(&self.directory).await
     }
 
-    pub(crate) fn verify(&self) -> io::Result<()> {
+    /// Starts to scrub and repair all connected copies.
+    pub fn verify(&self) -> io::Result<()> {
+        self.scrub()?;
+        self.state()?.links.values().for_each(|link| link.request_verification());
+        Ok(())
+    }
+
+    /// Starts a scrub of this copy, after the one that may be running.
+    pub(crate) fn scrub(&self) -> io::Result<()> {
         let mut state = self.state()?;
-        state.links.values().for_each(|link| locked(&link.status).is_verifying = true);
-        state.file.header.verified = unix_seconds();
-        self.drive(&mut state, Input::Stamp)
+        if let Some(volume) = self.this.upgrade().filter(|_| state.scrubs == 0) {
+            self.host().spawn(Box::pin(scrub::run(volume)));
+        }
+        state.scrubs = 2.min(state.scrubs + 1);
+        Ok(())
+    }
+
+    pub(crate) fn is_scrubbing(&self) -> bool {
+        self.state().is_ok_and(|state| state.scrubs > 0)
     }
 
     pub(crate) fn status(&self) -> io::Result<VolumeStatus> {
-        let state = self.state()?;
-        let (machine, image) = (&state.machine, state.image.as_deref());
-        let link = |(node, link): (&NodeId, &Arc<Handle>)| {
-            let is_current = machine.tenure().is_some_and(|tenure| tenure.is_current(*node));
-            (*node, crate::LinkStatus { is_current, ..locked(&link.status).clone() })
-        };
-        Ok(VolumeStatus {
-            record: machine.record().cloned(),
-            size: image.map(Image::size),
-            is_in_sync: machine.is_in_sync(),
-            is_diverged: machine.stored().is_diverged,
-            is_incomplete: image.is_some_and(Image::is_incomplete),
-            may_serve: machine.may_serve(now()),
-            is_exported: state.export.is_some(),
-            silence: machine
-                .peers()
-                .iter()
-                .map(|(node, peer)| (*node, now().saturating_sub(peer.heard)))
-                .collect(),
-            links: state.links.iter().map(link).collect(),
-            error: None,
-        })
+        Ok(self.state()?.status(self.host().now(), self.host().unix_seconds()))
     }
 }

@@ -13,8 +13,6 @@ pub enum Violation {
     LostWrite,
     /// A resync erased an acknowledged write.
     Overwritten,
-    /// A resync skipped a region in which the replica differed.
-    CopiesDiffer,
     /// Two records were chosen for one version.
     TwoRecords,
     PrimaryNotInSync,
@@ -67,10 +65,7 @@ impl Checker {
             .iter()
             .enumerate()
             .filter(|(node, host)| newest.is_in_sync(*node, host.saved.incarnation));
-        // Nobody can know of a restore at once, but the copy must not be served.
-        let is_safe = in_sync.all(|(_, host)| {
-            needed & !host.disk == 0 || (host.is_restored && !host.machine.may_serve(host.now))
-        });
+        let is_safe = in_sync.all(|(_, host)| needed & !host.disk == 0);
         self.require(is_safe, Violation::LostWrite);
         let serving = hosts.iter().filter(|host| {
             host.machine.may_serve(host.now) && host.term.is_some_and(|term| term.0 == era)

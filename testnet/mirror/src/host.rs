@@ -1,9 +1,8 @@
 //! A simulated host: a disk with a write cache, and the process that loses its state in a crash.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use mirror_core::{DirtyRegions, Machine, Millis, Stored, Term};
+use mirror_core::{Machine, Millis, Stored, Term};
 
 pub(crate) type Id = usize;
 
@@ -17,9 +16,6 @@ pub(crate) struct Host {
     pub(crate) saved: Stored<Id>,
     pub(crate) cache: Writes,
     pub(crate) disk: Writes,
-    pub(crate) marks: Marks,
-    /// Its disk was reverted to a snapshot, and has not been resynced since.
-    pub(crate) is_restored: bool,
     /// The term in which it is the primary.
     pub(crate) term: Option<Term<Id>>,
     /// What each unfinished flush promises.
@@ -27,15 +23,6 @@ pub(crate) struct Host {
     pub(crate) synced: u64,
     /// The replicas that it has connected to in this term.
     pub(crate) known: BTreeSet<Id>,
-    /// Each write has a region of its own.
-    pub(crate) dirty: DirtyRegions<Id>,
-}
-
-/// What a disk stores about the content of its copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Marks {
-    pub(crate) checkpoint: Option<u64>,
-    pub(crate) seal: Option<u64>,
 }
 
 impl Host {
@@ -47,19 +34,11 @@ impl Host {
             saved,
             cache: disk,
             disk,
-            marks: Marks::default(),
-            is_restored: false,
             term: None,
             flushes: BTreeMap::new(),
             synced: 0,
             known: BTreeSet::new(),
-            dirty: DirtyRegions::new(None),
         }
-    }
-
-    /// Stands for a random checkpoint or seal, which would multiply the states to explore.
-    pub(crate) fn digest(&self) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::new().hash_one(self.cache)
     }
 }
 
@@ -69,10 +48,6 @@ pub(crate) struct Stream {
     pub(crate) term: Term<Id>,
     pub(crate) frames: VecDeque<Frame>,
     pub(crate) confirmations: VecDeque<u64>,
-    /// The regions that the resync must compare.
-    pub(crate) regions: Writes,
-    /// The replica's last checkpoint, which arrives with its next confirmation.
-    pub(crate) checkpoint: Option<u64>,
     pub(crate) is_compared: bool,
     /// The primary has yet to notice. Confirmations that were sent may still arrive.
     pub(crate) is_closed: bool,
@@ -81,12 +56,6 @@ pub(crate) struct Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Frame {
     Write(Writes),
-    /// The primary's content of these regions, and then a checkpoint.
-    Commit {
-        regions: Writes,
-        content: Writes,
-        checkpoint: u64,
-    },
-    Seal(u64),
+    Resync(Writes),
     Flush(u64),
 }

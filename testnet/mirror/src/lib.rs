@@ -1,22 +1,22 @@
-//! Checks the protocol of replicated volumes. All checks drive the machine that the daemon runs.
+//! Checks the protocol of replicated volumes. Both checks drive the machine that the daemon runs.
 //!
 //! [`explore`] tries every way to add a few faults to a critical moment. [`simulate`] applies
-//! thousands of random ones, and then requires the volume to recover. [`simulate_restores`] reverts
-//! disks to snapshots.
+//! thousands of random ones, and then requires the volume to recover. [`simulate_daemon`] runs the
+//! daemon's own sessions, resync and files over a simulated disk and network.
 
 mod checker;
+mod daemon;
 mod exhaustive;
 mod host;
 mod random;
-mod restores;
 #[cfg(test)]
 mod tests;
 mod world;
 
 pub use self::checker::Violation;
+pub use self::daemon::simulate_daemon;
 pub use self::exhaustive::explore;
 pub use self::random::simulate;
-pub use self::restores::simulate_restores;
 pub use self::world::Step;
 
 /// A bug that is injected around the machine. The first eight each break the invariant of that number.
@@ -32,8 +32,4 @@ pub enum Mutant {
     OverwritesDivergedCopy,
     ReconnectSkipsResend,
     ForgetsVotes,
-    /// A handshake shows neither stamps nor an outdated checkpoint.
-    TrustsRestoredReplica,
-    OnlyPrimaryKnowsStamps,
-    SealSurvivesWrite,
 }

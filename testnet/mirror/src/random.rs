@@ -35,8 +35,6 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Result<u32, Violation> {
             Some(12) if count == 2 && rng.random_ratio(1, 5) => Step::Force(node),
             Some(13 | 14) => Step::Disconnect((node, other)),
             Some(15) => Step::Wait(rng.random_range(0..6000)),
-            Some(16) => Step::Checkpoint((node, other)),
-            Some(17) => Step::Seal(node),
             _ if world.writes < WRITES_MAX && rng.random_ratio(1, 8) => Step::Write(node),
             _ => world.pending().choose(&mut rng).copied().unwrap_or(Step::Wait(700)),
         };

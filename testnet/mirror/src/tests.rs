@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mirror_core::Input;
 
 use crate::world::{Step, World};
-use crate::{Mutant, Violation, explore, simulate, simulate_restores};
+use crate::{Mutant, Violation, explore, simulate};
 
 const MUTANTS: [Mutant; 10] = [
     Mutant::ConfirmsWithoutSync,
@@ -47,24 +47,6 @@ fn the_simulation_catches_every_mutant() {
 fn the_model_checker_catches_every_mutant() {
     let is_caught = |mutant| (1..=2).any(|deviations| explore(deviations, Some(mutant)).is_err());
     assert_eq!(Vec::from_iter(MUTANTS.into_iter().filter(|mutant| !is_caught(*mutant))), []);
-}
-
-#[test]
-fn restored_disks_lose_no_acknowledged_write() {
-    for seed in 0..500 {
-        assert_eq!(simulate_restores(seed, None), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
-fn bugs_in_stamps_checkpoints_and_seals_are_caught() {
-    let is_unsafe = |violation| violation != Violation::Stuck;
-    for mutant in [Mutant::TrustsRestoredReplica, Mutant::OnlyPrimaryKnowsStamps] {
-        let fails = |seed| simulate_restores(seed, Some(mutant)).is_err_and(is_unsafe);
-        assert!((0..200).any(fails), "{mutant:?}");
-    }
-    let fails = |seed| simulate(seed, Some(Mutant::SealSurvivesWrite)).is_err_and(is_unsafe);
-    assert!((0..5000).any(fails));
 }
 
 #[test]

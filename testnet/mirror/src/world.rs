@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mirror_core::{
-    Acceptor, Baseline, DirtyRegions, Effect, Era, Goal, Input, Message, Millis, PROMOTE_AFTER,
-    Progress, Record, Stored,
+    Acceptor, Effect, Era, Goal, Input, Message, Millis, PROMOTE_AFTER, Progress, Record, Stored,
 };
 
 use crate::checker::Checker;
-use crate::host::{Frame, Host, Id, Marks, Stream, Writes};
+use crate::host::{Frame, Host, Id, Stream, Writes};
 use crate::{Mutant, Violation};
 
 /// From one host to another.
@@ -23,9 +22,6 @@ pub enum Step {
     Apply(Path),
     Confirm(Path),
     Disconnect(Path),
-    Checkpoint(Path),
-    Seal(Id),
-    Stamp(Id),
     Sync(Id),
     Wait(Millis),
     Write(Id),
@@ -166,27 +162,21 @@ impl World {
             }
             Step::Repeat(index) => self.messages.push(self.messages.get(index)?.clone()),
             Step::Toggle(path) => _ = self.blocked.remove(&path) || self.blocked.insert(path),
-            Step::Connect(path) => self.connect(path)?,
-            Step::Checkpoint(path) => {
-                self.streams.get(&path).filter(|stream| stream.is_compared)?;
-                self.commit(path, 0)?;
-            }
-            Step::Seal(node) => self.seal(node)?,
-            Step::Stamp(node) => {
-                let sent = self.messages.len();
-                self.input(node, Input::Stamp);
-                if self.has(Mutant::OnlyPrimaryKnowsStamps) {
-                    self.messages.truncate(sent);
-                }
+            Step::Connect((from, to)) => {
+                let stream = Stream {
+                    term: self.hosts[from].term?,
+                    frames: VecDeque::new(),
+                    confirmations: VecDeque::new(),
+                    is_compared: false,
+                    is_closed: false,
+                };
+                self.streams.insert((from, to), stream);
+                self.progress(from, Progress::Connected(to, self.hosts[to].saved.incarnation));
             }
             Step::Compare(path) => self.compare(path)?,
             Step::Apply(path) => self.apply(path)?,
             Step::Confirm(path) => {
-                let stream = self.streams.get_mut(&path)?;
-                let flush = stream.confirmations.pop_front()?;
-                if let Some(checkpoint) = stream.checkpoint.take() {
-                    self.host(path.0).dirty.confirm_checkpoint(path.1, checkpoint);
-                }
+                let flush = self.streams.get_mut(&path)?.confirmations.pop_front()?;
                 self.progress(path.0, Progress::Confirmed(path.1, flush));
             }
             Step::Disconnect((from, to)) => {
@@ -212,10 +202,8 @@ impl World {
             Step::Write(node) => {
                 let write = Writes::checked_shl(1, self.writes)
                     .filter(|_| self.hosts[node].machine.may_serve(self.hosts[node].now))?;
-                let region = u64::from(self.writes);
                 self.writes += 1;
-                self.host(node).dirty.mark(region..region + 1);
-                self.change(node, write, write);
+                self.host(node).cache |= write;
                 self.send(node, Frame::Write(write));
                 self.flush(node)?;
             }
@@ -229,8 +217,7 @@ impl World {
                 if !self.has(Mutant::NewDiskKeepsIncarnation) {
                     self.host(node).saved = Stored::new(self.nonce + 1, None);
                 }
-                let host = self.host(node);
-                (host.disk, host.marks) = (0, Marks::default());
+                self.host(node).disk = 0;
                 self.restart(node);
             }
             Step::Move(node) => self.home = node,
@@ -247,19 +234,8 @@ impl World {
         self.input(node, Input::Goal(self.goal()));
     }
 
-    /// Reverts a host's disk to a snapshot, and boots it.
-    pub(crate) fn restore(&mut self, node: Id, snapshot: &Host) {
-        let mut marks = snapshot.marks;
-        if self.has(Mutant::TrustsRestoredReplica) {
-            marks.checkpoint = self.hosts[node].marks.checkpoint;
-        }
-        let now = self.hosts[node].now;
-        *self.host(node) = Host { now, marks, is_restored: true, ..snapshot.clone() };
-        self.step(Step::PowerCut(node));
-    }
-
     fn restart(&mut self, node: Id) {
-        let Host { now, mut saved, disk, marks, is_restored, .. } = Host::clone(&self.hosts[node]);
+        let Host { now, mut saved, disk, .. } = Host::clone(&self.hosts[node]);
         match (self.mutant, &mut saved.record) {
             (Some(Mutant::ForgetsVotes), _) => saved.acceptor = Acceptor::default(),
             (Some(Mutant::OverwritesDivergedCopy), _) => saved.is_diverged = false,
@@ -269,8 +245,7 @@ impl World {
             _ => {}
         }
         self.nonce += 137;
-        self.hosts[node] =
-            Arc::new(Host { marks, is_restored, ..Host::boot(node, now, self.nonce, saved, disk) });
+        self.hosts[node] = Arc::new(Host::boot(node, now, self.nonce, saved, disk));
         self.streams.retain(|(from, to), stream| {
             stream.is_closed |= *to == node;
             *from != node
@@ -294,61 +269,6 @@ impl World {
         Some(())
     }
 
-    fn connect(&mut self, (from, to): Path) -> Option<()> {
-        if !self.has(Mutant::TrustsRestoredReplica) {
-            for (sender, receiver) in [(from, to), (to, from)] {
-                let greeting = self.hosts[sender].machine.greeting(receiver)?;
-                self.input(receiver, Input::Message(sender, greeting));
-            }
-        }
-        let term = self.hosts[from].term?;
-        let (Marks { checkpoint, seal }, incarnation) =
-            (self.hosts[to].marks, self.hosts[to].saved.incarnation);
-        let baseline = Baseline { identity: (incarnation, 0), checkpoint, seal };
-        let regions = self.host(from).dirty.attach(to, baseline, Writes::BITS.into());
-        let stream = Stream {
-            term,
-            frames: VecDeque::new(),
-            confirmations: VecDeque::new(),
-            regions: regions.iter().fold(0, |all, region| all | 1 << region),
-            checkpoint: None,
-            is_compared: false,
-            is_closed: false,
-        };
-        self.streams.insert((from, to), stream);
-        self.progress(from, Progress::Connected(to, incarnation));
-        Some(())
-    }
-
-    fn commit(&mut self, (from, to): Path, regions: Writes) -> Option<()> {
-        let host = self.host(from);
-        let (content, checkpoint) = (host.cache, host.digest());
-        host.dirty.begin_checkpoint(to, checkpoint);
-        let frame = Frame::Commit { regions, content, checkpoint };
-        self.streams.get_mut(&(from, to)).map(|stream| stream.frames.push_back(frame))
-    }
-
-    fn seal(&mut self, node: Id) -> Option<()> {
-        self.hosts[node].term?;
-        let host = self.host(node);
-        let seal = host.digest();
-        (host.disk, host.marks.seal) = (host.cache, Some(seal));
-        let streams = self.streams.iter_mut();
-        for (_, stream) in streams.filter(|(path, stream)| path.0 == node && stream.is_compared) {
-            stream.frames.push_back(Frame::Seal(seal));
-        }
-        self.flush(node)
-    }
-
-    /// Overwrites some regions of a copy, without syncing it.
-    fn change(&mut self, node: Id, regions: Writes, content: Writes) {
-        let keeps_seal = self.has(Mutant::SealSurvivesWrite);
-        let host = self.host(node);
-        let changed = (host.cache ^ content) & regions;
-        host.cache ^= changed;
-        host.marks.seal.take_if(|_| changed != 0 && !keeps_seal);
-    }
-
     fn compare(&mut self, (from, to): Path) -> Option<()> {
         let is_first = self.host(from).known.insert(to);
         let shortcut = match self.hosts[from].machine.record()?.in_sync.contains_key(&to) {
@@ -356,12 +276,10 @@ impl World {
             true if is_first => Mutant::RestartSkipsComparison,
             true => Mutant::ReconnectSkipsResend,
         };
+        let resync = (!self.has(shortcut)).then_some(Frame::Resync(self.hosts[from].cache));
         let stream = self.streams.get_mut(&(from, to))?;
+        stream.frames.extend(resync);
         stream.is_compared = true;
-        let regions = std::mem::take(&mut stream.regions);
-        if !self.has(shortcut) {
-            self.commit((from, to), regions)?;
-        }
         self.progress(from, Progress::Compared(to));
         self.flush(from)
     }
@@ -377,22 +295,14 @@ impl World {
         }
         self.checker.require(host.term.is_none(), Violation::ForeignWrite);
         match stream.frames.pop_front()? {
-            Frame::Write(write) => self.change(to, write, write),
-            Frame::Commit { regions, content, checkpoint } => {
+            Frame::Write(write) => host.cache |= write,
+            Frame::Resync(all) => {
                 self.checker.require(
-                    self.checker.acknowledged() & host.disk & !content == 0,
+                    self.checker.acknowledged() & host.disk & !all == 0,
                     Violation::Overwritten,
                 );
-                (stream.checkpoint, host.marks.checkpoint) = (Some(checkpoint), Some(checkpoint));
-                self.change(to, regions, content);
-                let host = self.host(to);
-                (host.disk, host.is_restored) = (host.cache, false);
-                self.checker.require(self.hosts[to].disk == content, Violation::CopiesDiffer);
+                (host.cache, host.disk) = (all, host.disk & all);
             }
-            Frame::Seal(seal) if host.machine.is_in_sync() => {
-                (host.disk, host.marks.seal) = (host.cache, Some(seal));
-            }
-            Frame::Seal(_) => {}
             Frame::Flush(flush) => {
                 host.disk = if syncs { host.cache } else { host.disk };
                 stream.confirmations.push_back(flush);
@@ -408,8 +318,6 @@ impl World {
     fn input(&mut self, node: Id, input: Input<Id>) {
         let (host, mut effects) = (Arc::make_mut(&mut self.hosts[node]), Vec::new());
         host.machine.handle(host.now, input, &mut effects);
-        let is_renewed = host.machine.stored().incarnation != host.saved.incarnation;
-        host.marks.seal.take_if(|_| is_renewed);
         for effect in effects {
             match effect {
                 Effect::Save => {
@@ -429,13 +337,12 @@ impl World {
         if term != host.term {
             (host.term, host.flushes, host.synced, host.known) =
                 (term, BTreeMap::new(), 0, BTreeSet::new());
-            host.dirty = DirtyRegions::new(host.marks.seal);
         }
         if host.machine.is_surplus() {
-            (host.cache, host.disk, host.marks) = (0, 0, Marks::default());
+            (host.cache, host.disk) = (0, 0);
         }
         self.streams.retain(|(from, to), stream| {
-            stream.is_closed |= *to == node && (is_renewed || host.machine.is_surplus());
+            stream.is_closed |= *to == node && host.machine.is_surplus();
             *from != node || tenure.is_some_and(|tenure| tenure.has_link(*to))
         });
         if let Some((tenure, term)) = tenure.zip(term) {

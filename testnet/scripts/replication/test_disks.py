@@ -52,7 +52,7 @@ def test_power_cut_neither_reads_old_data_nor_spreads_damage(cluster):
     n1, volume = cluster.first, Volume(cluster)
     roles = volume.create(n1, size="256M")
     service = serve(volume, n1)
-    service.shell(n1, "yes | head -c 96M >/data/old; sync /data/old")
+    service.shell(n1, f"yes | head -c {96 * MIB} >/data/old; sync /data/old")
     canary = Canary(volume, n1)
 
     def cut_power():

@@ -192,11 +192,16 @@ impl Constraint {
 
     /// Why it keeps a group from this node, which is this program's own; `None` if it does not.
     pub fn against(&self, place: &Place) -> Option<String> {
+        self.against_on(place, std::env::consts::ARCH)
+    }
+
+    /// The same for a node of any architecture, named as in `x86_64`.
+    pub fn against_on(&self, place: &Place, architecture: &str) -> Option<String> {
         let id = (self.about == About::Id).then(|| place.id.to_string());
         let has = match &self.about {
             About::Id => id.as_deref(),
             About::Name => Some(place.name.as_str()),
-            About::Arch => Some(std::env::consts::ARCH),
+            About::Arch => Some(architecture),
             About::Os => Some(std::env::consts::OS),
             About::Label(name) => place.labels.get(name).map(String::as_str),
         };

@@ -118,6 +118,9 @@ pub struct NodeCard {
     /// The TCP port of its mirror daemon, if it can keep replicated volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror_port: Option<u16>,
+    /// Whether it votes for replicated volumes, but keeps no copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 impl NodeCard {
@@ -146,6 +149,7 @@ impl NodeCard {
             listeners: BTreeMap::new(),
             overlay: None,
             mirror_port: None,
+            witness: false,
         }
     }
 

@@ -16,6 +16,31 @@ pub struct Replication {
     /// With fewer copies in sync, writes wait.
     pub min_copies: u8,
     pub size: u64,
+    /// How long a replica may be away before it is rebuilt elsewhere.
+    #[serde(default = "default_rebuild_after")]
+    pub rebuild_after_s: u32,
+}
+
+/// Longer than a server takes to reboot.
+pub const fn default_rebuild_after() -> u32 {
+    300
+}
+
+/// The space that a copy of this size takes, with its checksums.
+pub const fn disk_bytes(size: u64) -> u64 {
+    size.saturating_add(size / 512)
+}
+
+/// What the checksums of a copy have revealed, in blocks of 4 KiB.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Damage {
+    /// Wrong or unreadable, and not repaired yet.
+    pub damaged_blocks: u64,
+    /// The count starts over after 30 days without a repair.
+    pub repaired_blocks: u64,
+    /// Overwritten although no checksum said which copy was right. Their old content is kept.
+    pub conflicting_blocks: u64,
 }
 
 /// The value of a mirror's object. Deleting the object deletes all copies.
@@ -62,6 +87,9 @@ pub struct MirrorCopy {
     pub is_diverged: bool,
     /// Whether tasks may use it.
     pub is_mounted: bool,
+    /// Its lease has lapsed, so its I/O waits and its tasks are paused.
+    pub is_held: bool,
+    pub damage: Damage,
     /// The rest is set on the primary. This is the size of the file system.
     pub size: u64,
     /// The holders and voters that reply, and have all writes if they are holders.

@@ -46,13 +46,18 @@ impl Frameworks {
                     .iter()
                     .filter_map(|it| Some((*it, state.spec(&it.spec)?.clone())));
                 let is_ready = |slot| {
-                    state.claims(&slot).any(|(node, it)| it.is_ready() && !core.is_lost(node))
+                    state
+                        .claims(&slot)
+                        .any(|(node, it)| it.is_ready() && !core.is_claim_lost(node, it))
                 };
                 let mut tasks = core.task_views(job, Ended::Hidden);
                 // Marathon expunges an unreachable task once it is replaced or no longer wanted.
                 tasks.retain(|task| {
-                    let is_replaced =
-                        || state.claims(&task.slot).any(|(node, _)| !core.is_lost(node));
+                    let is_replaced = || {
+                        state
+                            .claims(&task.slot)
+                            .any(|(node, claim)| !core.is_claim_lost(node, claim))
+                    };
                     task.node.is_none_or(|node| !core.is_lost(&node))
                         || (spec.slots(job).any(|slot| slot == task.slot) && !is_replaced())
                 });

@@ -154,6 +154,7 @@ pub(super) async fn home_of_claim(agent: &Agent, name: &str) -> Result<NodeId, S
         let others = core.state().nodes().filter(|(node, card)| {
             **node != core.me()
                 && card.mirror_port.is_some()
+                && !card.witness
                 && !card.cordoned
                 && !core.is_lost(node)
         });
@@ -167,7 +168,8 @@ pub(super) async fn home_of_claim(agent: &Agent, name: &str) -> Result<NodeId, S
 fn stopping(Reader { core, .. }: Reader<'_>, set: &Name) -> BTreeSet<u64> {
     let state = core.state();
     let claims = state.all_claims().filter(|(node, claim)| {
-        !core.is_lost(node) && state.job(&claim.slot.job).is_some_and(|intent| intent.removed)
+        !core.is_claim_lost(node, claim)
+            && state.job(&claim.slot.job).is_some_and(|intent| intent.removed)
     });
     let specs = claims.filter_map(|(_, claim)| state.spec(&claim.generation.spec));
     specs

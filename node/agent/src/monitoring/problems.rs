@@ -151,6 +151,7 @@ impl Problems {
             .into_iter()
             .chain(self.network.conditions())
             .chain(self.volumes.filling().await?)
+            .chain(self.volumes.failing_disk())
             .chain(self.syslog.condition());
         let host: Vec<_> =
             host.map(|condition| condition.on_node(&self.agent.facts.name)).collect();

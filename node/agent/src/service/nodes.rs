@@ -160,6 +160,7 @@ fn detail(core: &Core, view: NodeView) -> NodeDetail {
     NodeDetail {
         chain: links.iter().map(|link| name(core, link.subject)).collect(),
         trusts_jobs: card.is_some_and(|card| card.trusts_jobs),
+        witness: card.is_some_and(|card| card.witness),
         commit: card.and_then(|card| card.commit.clone()),
         connected_at: None,
         answered_us: None,

@@ -5,8 +5,11 @@
 mod calls;
 mod commands;
 pub(super) mod convert;
+mod faults;
 mod full_disk;
 mod local;
+mod tasks;
+mod trim;
 mod write_back;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +21,7 @@ use gossip::Transport;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
-use mirror::{Client, Config, Plan, Snapshot, Store, VolumePlan, VolumeStatus, mounts};
+use mirror::{Client, Config, Plan, Snapshot, Store, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::effect::{Now, VolumeChange};
 use tokio::sync::watch;
@@ -96,6 +99,11 @@ impl Mirrors {
         })
     }
 
+    /// How many blocks were recently repaired on this node's disk.
+    pub(super) fn repaired_blocks(&self) -> u64 {
+        self.status.borrow().values().map(|status| status.damage.repaired_blocks).sum()
+    }
+
     pub(super) fn is_mounted(&self, id: u64) -> bool {
         self.status.borrow().get(&id).is_some_and(|status| status.is_exported)
             && self.client.as_ref().is_ok_and(|client| mounts::is_mounted(&client.store, id))
@@ -120,7 +128,8 @@ pub(crate) async fn replicated(
     }
     let is_held = manager.mirrors.status.borrow().get(&id).is_some_and(|status| {
         let copies = 1 + status.links.values().filter(|link| link.is_current).count();
-        status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
+        !status.may_serve
+            || status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
     });
     Ok(Some(Replicated { snapshot: Snapshot::new(calls::client(manager)?, id), is_held }))
 }
@@ -214,13 +223,8 @@ async fn pass(
     }
     for Facts { mirror, .. } in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id))
     {
-        plan.volumes.insert(
-            mirror.id,
-            VolumePlan {
-                size: mirror.replication.size,
-                goal: locals.entry(mirror.id).or_default().goal(),
-            },
-        );
+        let local = locals.entry(mirror.id).or_default();
+        plan.volumes.insert(mirror.id, local.plan(mirror.replication.size));
     }
     locals.retain(|id, _| plan.volumes.contains_key(id));
     let (daemon, is_active) = (client.clone(), !facts.is_empty());

@@ -89,7 +89,33 @@ pub(crate) fn retired_notices(core: &Core, caller: &Principal) -> Vec<String> {
     retired(core).into_iter().filter(visible).map(|copy| copy.notice).collect()
 }
 
+/// One or two bad blocks also occur on a sound disk.
+const FAILING_FROM_REPAIRS: u64 = 3;
+
+/// The device of the file system that contains the path.
+fn device_of(path: &std::path::Path) -> Option<String> {
+    let (path, mounts) = (path.canonicalize().ok()?, std::fs::read_to_string("/proc/mounts").ok()?);
+    let mounts = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ');
+        fields.next().zip(fields.next()).filter(|(_, point)| path.starts_with(point))
+    });
+    mounts.max_by_key(|(_, point)| point.len()).map(|(device, _)| device.to_owned())
+}
+
 impl VolumeManager {
+    pub(crate) fn failing_disk(&self) -> Option<Condition> {
+        let (blocks, node) = (self.mirrors.repaired_blocks(), &self.agent.facts.name);
+        (blocks >= FAILING_FROM_REPAIRS).then(|| {
+            let directory = self.agent.runtime.directory().join("mirrors");
+            let disk = device_of(&directory).unwrap_or_else(|| directory.display().to_string());
+            let cause = format!(
+                "disk {disk} of {node} has damaged {blocks} blocks of replicated volumes, which were repaired"
+            );
+            let hint = format!("run `starling node drain {node} --move-volumes`, and replace the disk");
+            Condition::new(Code::DiskFailing, node, cause, hint)
+        })
+    }
+
     /// The replicated volumes that are mounted on this node and nearly full.
     pub(crate) async fn filling(&self) -> Result<Vec<Condition>, Gone> {
         let full =

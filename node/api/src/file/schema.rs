@@ -45,7 +45,10 @@ pub fn schema() -> Value {
                 "required": ["copies"],
                 "additionalProperties": false,
                 "properties": { "size": { "type": ["string", "integer"] } },
-                "patternProperties": { "^(min[-_])?copies$": { "enum": [1, 2, 3] } },
+                "patternProperties": {
+                    "^(min[-_])?copies$": { "enum": [1, 2, 3] },
+                    "^rebuild[-_]after$": { "type": ["string", "integer"] },
+                },
             },
         }]}},
         "additionalProperties": { "$ref": "#/$defs/job" },

@@ -1,6 +1,6 @@
 //! The settings of a replicated volume, as every front end writes them.
 
-use gossip_core::mirror::Replication;
+use gossip_core::mirror::{Replication, default_rebuild_after};
 use gossip_core::resources::{parse_bytes, show_bytes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ const SIZE_MAX: u64 = 4 << 40;
 /// ext4 would leave a smaller remainder unused.
 const SIZE_STEP: u64 = 16 << 20;
 const COPIES_MAX: u8 = 3;
+const REBUILD_AFTER_S: std::ops::RangeInclusive<u32> = 10..=7 * 24 * 3600;
 
 /// What is left out stays as it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +27,14 @@ pub struct ReplicationRequest {
     pub min_copies: Option<u8>,
     /// In bytes, rounded up to 16 MiB.
     pub size: Option<u64>,
+    /// For how many seconds a replica may be away before it is rebuilt elsewhere. The default is 300.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild_after_s: Option<u32>,
+}
+
+/// Reads a duration such as `5m`, in seconds.
+pub fn parse_rebuild_after(text: &str) -> Result<u32, String> {
+    crate::times::parse(text).map(|time| time.as_secs().try_into().unwrap_or(u32::MAX))
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
@@ -53,6 +62,11 @@ impl ReplicationRequest {
             match key.as_str() {
                 "copies" => request.copies = count()?,
                 "min_copies" | "min-copies" => request.min_copies = count()?,
+                "rebuild_after" | "rebuild-after" => {
+                    let seconds = parse_rebuild_after(&text);
+                    request.rebuild_after_s =
+                        Some(seconds.map_err(|error| invalid(format!("{key}: {error}")))?)
+                }
                 "size" => {
                     request.size = Some(
                         parse_bytes(&text).map_err(|error| invalid(format!("size: {error}")))?,
@@ -60,7 +74,7 @@ impl ReplicationRequest {
                 }
                 _ => {
                     return Err(invalid(format!(
-                        "unknown key {key:.40}; use copies, size and min_copies"
+                        "unknown key {key:.40}; use copies, size, min_copies and rebuild_after"
                     )));
                 }
             }
@@ -99,9 +113,10 @@ impl ReplicationRequest {
             )));
         }
         if copies == 1 {
-            return self
-                .size
-                .map_or(Ok(None), |_| Err(invalid("a volume with one copy has no size")));
+            return match (self.size, self.rebuild_after_s) {
+                (None, None) => Ok(None),
+                _ => Err(invalid("a volume with one copy has no size, and is not rebuilt")),
+            };
         }
         let size =
             self.size.or(old.map(|old| old.size)).ok_or_else(|| invalid("the size is missing"))?;
@@ -120,7 +135,13 @@ impl ReplicationRequest {
             ))
             .hint("convert it with --copies 1, and then back with the new size"));
         }
-        Ok(Some(Replication { copies, min_copies, size }))
+        let rebuild_after_s = self.rebuild_after_s.or(old.map(|old| old.rebuild_after_s));
+        let rebuild_after_s = rebuild_after_s.unwrap_or(default_rebuild_after());
+        if !REBUILD_AFTER_S.contains(&rebuild_after_s) {
+            return Err(invalid("rebuild-after must be from 10 seconds to 7 days")
+                .hint("give a time such as `--rebuild-after 5m`"));
+        }
+        Ok(Some(Replication { copies, min_copies, size, rebuild_after_s }))
     }
 }
 
@@ -133,13 +154,18 @@ mod tests {
     #[test]
     fn settings_are_rounded_up_and_never_shrink() {
         let read = |table| ReplicationRequest::from_table(&table);
-        let request = read(json!({ "copies": "2", "size": "100Mi" })).expect("valid");
-        let settings = Replication { copies: 2, min_copies: 1, size: 112 << 20 };
+        let request =
+            read(json!({ "copies": "2", "size": "100Mi", "rebuild_after": "2m" })).expect("valid");
+        let settings =
+            Replication { copies: 2, min_copies: 1, size: 112 << 20, rebuild_after_s: 120 };
         assert_eq!(request.over(None), Ok(Some(settings)));
         assert!(request.over(Some(Replication { size: 128 << 20, ..settings })).is_err());
         for table in [
             json!({ "copies": 2 }),
             json!({ "size": "1G" }),
+            json!({ "copies": 2, "size": "1G", "rebuild_after": "1s" }),
+            json!({ "copies": 2, "size": "1G", "rebuild_after": "soon" }),
+            json!({ "copies": 1, "rebuild_after": "1m" }),
             json!({ "copies": 4, "size": "1G" }),
             json!({ "copies": 2, "size": u64::MAX }),
             json!({ "copies": 2, "size": "1G", "min_copies": 3 }),

@@ -185,6 +185,11 @@ impl Core {
         self.cluster.is_lost(node)
     }
 
+    /// Whether a task no longer counts: its node is gone, or has lost its replicated volume.
+    pub fn is_claim_lost(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
+        self.cluster.is_claim_lost(node, claim)
+    }
+
     /// How long a node has been silent.
     pub fn silence(&self, node: &NodeId, now: Moment) -> Option<Duration> {
         self.cluster.silence(node, now)

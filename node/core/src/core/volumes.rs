@@ -59,9 +59,14 @@ impl Core {
     /// Why the jobs of a replicated volume could not run on a node.
     pub fn mirror_obstacle(&self, mirror: &Mirror, node: &NodeId) -> Option<String> {
         let is_closed = self.cluster.is_lost(node) || self.cluster.declines(node);
-        mirrors::Companions::of(&self.cluster, mirror).obstacle(node).or_else(|| {
+        mirrors::Companions::of(&self.cluster, mirror).obstacle(self.view(), node).or_else(|| {
             is_closed.then(|| format!("{} is unreachable or accepts no work", self.node_name(node)))
         })
+    }
+
+    /// Whether a replicated volume of another node's task has moved away from that node.
+    pub fn is_fenced(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
+        mirrors::is_fenced(&self.cluster, node, claim)
     }
 
     /// Whether the slot has volumes, and all are replicated.

@@ -26,8 +26,9 @@ struct Neighbours<'a> {
 impl<'a> Neighbours<'a> {
     fn of(view: View<'a>, slot: &SlotId) -> Self {
         let (state, me) = (view.cluster.state(), view.cluster.me());
-        let others =
-            state.all_claims().filter(|(node, _)| **node != me && !view.cluster.is_lost(node));
+        let others = state
+            .all_claims()
+            .filter(|(node, claim)| **node != me && !view.cluster.is_claim_lost(node, claim));
         let own = view.allocations.all().values().map(|allocation| (me, &allocation.claim));
         let claims = others
             .map(|(node, claim)| (*node, claim))

@@ -65,7 +65,7 @@ fn has_turn(cluster: &Cluster, namespace: &str, budget: &Budget, slot: &SlotId) 
     for other in jobs.iter().flat_map(|(job, spec)| spec.slots(job)) {
         expected += 1;
         let ready = cluster.state().claims(&other).filter(|(node, claim)| {
-            claim.is_ready() && !cluster.is_lost(node) && state.wants_any(&other.job)
+            claim.is_ready() && !cluster.is_claim_lost(node, claim) && state.wants_any(&other.job)
         });
         let leaves = ready
             .map(|(node, claim)| {

@@ -48,8 +48,11 @@ fn lacks(view: View<'_>, namespace: &str, name: &str) -> Option<String> {
     let job = cron::last_run(view.cluster, &job).unwrap_or(job);
     let other = view.job_view(&job)?;
     let is_well = |slot: &SlotId| {
-        let mut claims =
-            view.cluster.state().claims(slot).filter(|(node, _)| !view.cluster.is_lost(node));
+        let mut claims = view
+            .cluster
+            .state()
+            .claims(slot)
+            .filter(|(node, claim)| !view.cluster.is_claim_lost(node, claim));
         claims.any(|(_, claim)| claim.is_ready())
     };
     let lacks = match (other.kind, other.state) {

@@ -3,17 +3,16 @@
 //! Asked before a copy that works is given up: for one on another node, or for its successor in an
 //! update. Only a bid is sure, and the old copy has to go before there is one.
 
-use std::cell::LazyCell;
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, TaskEnd};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
 use gossip_core::slot::{ClaimRank, Generation, SlotId};
-use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, TaskSpec};
+use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec};
 
 use super::rollout::does_the_same;
-use super::{placer, priority, volumes};
+use super::{eligibility, placer, priority, volumes};
 use crate::cluster::Cluster;
 use crate::view::View;
 use crate::worker::bidder;
@@ -138,25 +137,11 @@ pub(crate) fn bound_on(
 
 /// Whether it could run one if nothing else ran there.
 pub(crate) fn could_run(view: View<'_>, node: &NodeId, group: &GroupSpec) -> bool {
-    let Some(card) =
-        view.cluster.state().node(node).filter(|card| card.capacity.fits(&group.ask()))
-    else {
-        return false;
+    let accepts_work = match *node == view.cluster.me() {
+        true => view.cluster.declines_all().is_none(),
+        false => view.cluster.state().node(node).is_some_and(|card| !card.cordoned),
     };
-    let pools = LazyCell::new(|| card.offered());
-    let has = |(name, amount)| pools.get(&name).is_some_and(|it| it.size() >= amount);
-    if !group.tasks.iter().flat_map(TaskSpec::takes).all(has) {
-        return false;
-    }
-    if *node == view.cluster.me() {
-        return view.cluster.declines_all().is_none()
-            && view.bidding.bidder().unfit(group).is_none();
-    }
-    let details = view.cluster.adverts().get(node).and_then(|it| it.details.as_deref());
-    !card.cordoned
-        && details.is_none_or(|it| Stock::platform_matches(it, group))
-        && group.may_be_on(node, card)
-        && (card.trusts_jobs || group.needs_trust(node).is_none())
+    accepts_work && eligibility::is_eligible(view, node, group)
 }
 
 /// Whether some node could run a slot at a generation if nothing else ran there.
@@ -228,7 +213,8 @@ pub(crate) fn as_placed_now(cluster: &Cluster, slot: &SlotId, at: Generation) ->
         let (newest, now) = cluster.state().spec_of(&slot.job).filter(|(it, _)| *it != at)?;
         let old = cluster.state().spec(&at.spec)?;
         let (before, after) = (old.group(&slot.group)?, now.group(&slot.group)?);
-        let may_return = cluster.state().claims(slot).any(|(node, _)| cluster.is_lost(node));
+        let may_return =
+            cluster.state().claims(slot).any(|(node, claim)| cluster.is_claim_lost(node, claim));
         // A changed limit per node may be what lets a stateless replica run at all.
         let keeps_original = old.heal == Some(Heal::Original)
             && (before.keeps_files() || (may_return && before.max_per_node == after.max_per_node));

@@ -24,7 +24,7 @@ pub(crate) fn is_over(cluster: &Cluster, job: &JobId) -> bool {
 pub(crate) fn gathers(cluster: &Cluster, job: &JobId, spec: &JobSpec) -> bool {
     let has_begun = |slot: SlotId| {
         let mut claims = cluster.state().claims(&slot);
-        claims.any(|(node, it)| it.state == ClaimState::Running && !cluster.is_lost(node))
+        claims.any(|(node, it)| it.state == ClaimState::Running && !cluster.is_claim_lost(node, it))
             || cluster.state().outcomes(&slot).any(|(_, it)| it.end.is_final())
     };
     spec.gang && !spec.slots(job).any(has_begun)

@@ -68,7 +68,10 @@ pub(crate) fn partner_home(
     let claimed = || {
         let (job, group) = joined_to(cluster, spec, name)?;
         let other = SlotId { job, group: group.name.clone(), index: slot.index };
-        let claims = cluster.state().claims(&other).filter(|(node, _)| !cluster.is_lost(node));
+        let claims = cluster
+            .state()
+            .claims(&other)
+            .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
         claims.max_by_key(|(node, claim)| claim.rank(**node)).map(|(node, _)| *node)
     };
     Some(claimed())
@@ -88,7 +91,10 @@ pub(crate) fn home_of_joined(cluster: &Cluster, slot: &SlotId, spec: &JobSpec) -
     cluster.state().joining(spec).find_map(|(job, other)| {
         let group = other.groups.iter().find(|group| group.keeps_files())?;
         let slot = SlotId { job: *job, group: group.name.clone(), index: slot.index };
-        let mut claims = cluster.state().claims(&slot).filter(|(node, _)| !cluster.is_lost(node));
+        let mut claims = cluster
+            .state()
+            .claims(&slot)
+            .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
         claims.next().map(|(node, _)| *node)
     })
 }

@@ -69,7 +69,9 @@ fn idle_reservations(cluster: &Cluster) -> ResourceSet {
         .chain([(cluster.me(), cluster.card())])
         .filter(|(_, card)| !card.reservations.is_empty());
     cards.fold(ResourceSet::default(), |sum, (node, card)| {
-        let claims = state.all_claims().filter(|(at, _)| **at == node && !cluster.is_lost(at));
+        let claims = state
+            .all_claims()
+            .filter(|(at, claim)| **at == node && !cluster.is_claim_lost(at, claim));
         let tasks =
             claims.filter_map(|(_, claim)| state.spec(&claim.generation.spec)?.framework_task());
         sum.with(&tasks.fold(card.reservations.clone(), |idle, task| idle.without(&task.resources)))
@@ -86,7 +88,11 @@ fn taken(view: View<'_>, counts: impl Fn(&JobSpec) -> bool) -> BTreeMap<SlotId, 
     let had = services.flat_map(|(job, spec)| {
         spec.slots(job).filter(|slot| had(view.cluster, slot)).map(move |slot| (slot, Some(spec)))
     });
-    let claims = view.cluster.state().all_claims().filter(|(node, _)| !view.cluster.is_lost(node));
+    let claims = view
+        .cluster
+        .state()
+        .all_claims()
+        .filter(|(node, claim)| !view.cluster.is_claim_lost(node, claim));
     let claims = claims.map(|(_, claim)| (claim.slot.clone(), &claim.generation));
     let own = view.allocations.all().values().map(|it| (it.id.slot.clone(), &it.generation));
     let claimed = claims.chain(own).map(|(slot, it)| (slot, view.cluster.state().spec(&it.spec)));

@@ -12,7 +12,10 @@ use crate::view::View;
 
 /// How far an update of that job is; `None` while its spec is not known here.
 pub(crate) fn roll(cluster: &Cluster, job: &JobId) -> Option<Roll> {
-    Roll::of(cluster.state(), job, |node| cluster.is_lost(node))
+    Roll::of(cluster.state(), job, |node| {
+        let mut claims = cluster.state().held_by(node).filter(|claim| claim.slot.job == *job);
+        cluster.is_lost(node) || claims.any(|claim| cluster.is_claim_lost(node, claim))
+    })
 }
 
 /// Whether any node's copy has its turn, and may be stopped for it at any moment.
@@ -51,7 +54,11 @@ pub(crate) fn may_overlap(cluster: &Cluster, newest: &JobSpec, claim: &Claim) ->
 
 /// Whether all copies of a slot do so, for a successor of that generation.
 pub(crate) fn awaits_successor(view: View<'_>, slot: &SlotId, next: &Generation) -> bool {
-    let living = view.cluster.state().claims(slot).filter(|(node, _)| !view.cluster.is_lost(node));
+    let living = view
+        .cluster
+        .state()
+        .claims(slot)
+        .filter(|(node, claim)| !view.cluster.is_claim_lost(node, claim));
     living.map(|(_, claim)| claim).chain(view.allocations.of_slot(slot).map(|it| &it.claim)).all(
         |claim| {
             let runs = &claim.generation;

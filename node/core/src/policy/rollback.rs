@@ -33,7 +33,7 @@ pub(crate) fn way_back(cluster: &Cluster, it: &Allocation) -> Option<(JobSpec, G
         let all = cluster
             .state()
             .all_claims()
-            .filter(|(node, it)| it.slot.job == slot.job && !cluster.is_lost(node));
+            .filter(|(node, it)| it.slot.job == slot.job && !cluster.is_claim_lost(node, it));
         all.map(|(_, it)| it.generation).filter(|it| !is_new(it)).max()
     };
     // One that merely moved here, perhaps weeks later, says nothing of the update.

@@ -23,8 +23,9 @@ pub(crate) fn missing_images(view: View<'_>) -> Vec<ImageSpec> {
             let all = group.tasks.iter().flat_map(|task| task.images());
             let mut missing = all.filter(|image| lacks(view, cluster.me(), image)).peekable();
             let claims = cluster.state().claims_in(*job, &group.name);
-            let running = claims
-                .filter(|(node, it)| it.state == ClaimState::Running && !cluster.is_lost(node));
+            let running = claims.filter(|(node, it)| {
+                it.state == ClaimState::Running && !cluster.is_claim_lost(node, it)
+            });
             let hosts: BTreeSet<_> = running.map(|(node, _)| *node).collect();
             if hosts.len() != 1 || missing.peek().is_none() {
                 continue;

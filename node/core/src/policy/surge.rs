@@ -60,8 +60,9 @@ pub(crate) fn covers(cluster: &Cluster, slot: &SlotId, roll: &Roll) -> bool {
 pub(crate) fn is_needed(cluster: &Cluster, claim: &Claim, roll: &Roll) -> bool {
     let state = cluster.state();
     let Some(target) = stands_in_for(state, claim) else { return false };
-    let ready =
-        state.claims(&target).filter(|(node, real)| !cluster.is_lost(node) && real.is_ready());
+    let ready = state
+        .claims(&target)
+        .filter(|(node, real)| !cluster.is_claim_lost(node, real) && real.is_ready());
     match ready.map(|(_, real)| real.generation).max() {
         None => claim.is_ready(),
         Some(serving) => {

@@ -162,7 +162,7 @@ impl Scheduler {
         now: Now,
         from: NodeId,
         epoch: Epoch,
-        heard: Heard,
+        mut heard: Heard,
         out: &mut Outbox,
     ) {
         let running = |job: &&JobId| {
@@ -170,6 +170,16 @@ impl Scheduler {
             tender.is_some_and(|tender| tender.epoch() == epoch)
         };
         let Some(job) = self.lines.asking().iter().find(running).copied() else { return };
+        if let Heard::Answer(answer) = &mut heard {
+            // A node with a hung disk does not learn that its volume has moved.
+            answer.held.retain(|(index, rank)| {
+                let mut claims = cx.cluster.state().held_by(&from);
+                !claims.any(|claim| {
+                    (claim.slot.index, claim.rank(from)) == (*index, *rank)
+                        && crate::policy::volumes::mirrors::is_fenced(cx.cluster, &from, claim)
+                })
+            });
+        }
         let mut steps = Vec::new();
         if let Some(tender) = self.drives.get_mut(&job).and_then(|drive| drive.tender.as_mut()) {
             tender.hear(now.moment, from, heard, &mut steps);
@@ -285,7 +295,10 @@ pub(crate) fn sharing(
         .iter()
         .filter(|slot| slot.group == group.name && !called.contains(&slot.index))
     {
-        let mut claims = cluster.state().claims(slot).filter(|(node, _)| !cluster.is_lost(node));
+        let mut claims = cluster
+            .state()
+            .claims(slot)
+            .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
         claims.next().into_iter().for_each(|(node, _)| sharing.take(node));
     }
     sharing

@@ -90,7 +90,9 @@ fn may_start(cluster: &Cluster, now: Now, call: &Call) -> Vec<u32> {
 /// Whether a task on one of these nodes was told to make way, and has not ended.
 fn has_some_that_goes(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> bool {
     cluster.state().all_claims().any(|(node, claim)| {
-        claim.state == ClaimState::Stopping && nodes.contains(node) && !cluster.is_lost(node)
+        claim.state == ClaimState::Stopping
+            && nodes.contains(node)
+            && !cluster.is_claim_lost(node, claim)
     })
 }
 

@@ -44,7 +44,9 @@ impl View<'_> {
     pub(crate) fn job_conditions(self, now: WallTime) -> Vec<Condition> {
         let state = self.cluster.state();
         let (mut all, mut claimed, mut outdated) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-        for (node, claim) in state.all_claims().filter(|(node, _)| !self.cluster.is_lost(node)) {
+        for (node, claim) in
+            state.all_claims().filter(|(node, claim)| !self.cluster.is_claim_lost(node, claim))
+        {
             let job = &claim.slot.job;
             let is_live = state.job(job).is_some_and(JobIntent::is_live);
             let Some((newest, spec)) = state.spec_of(job).filter(|_| is_live) else { continue };
@@ -138,14 +140,14 @@ impl View<'_> {
     fn unready_delay(self, claim: &Claim) -> Option<Duration> {
         claim.checked(Concern::Readiness).filter(|state| *state == HealthState::Starting)?;
         let mut replicas = self.cluster.state().claims_in(claim.slot.job, &claim.slot.group);
-        let is_served =
-            replicas.any(|(node, other)| other.is_ready() && !self.cluster.is_lost(node));
+        let is_served = replicas
+            .any(|(node, other)| other.is_ready() && !self.cluster.is_claim_lost(node, other));
         (!is_served).then_some(if claim.restarts > 0 { UNREADY_FOR } else { FIRST_READY_WITHIN })
     }
 
     fn open_slot(self, spec: &JobSpec, slot: &SlotId) -> Option<Condition> {
         let state = self.cluster.state();
-        if state.claims(slot).any(|(node, _)| !self.cluster.is_lost(node)) {
+        if state.claims(slot).any(|(node, claim)| !self.cluster.is_claim_lost(node, claim)) {
             return None;
         }
         let (task, dependency) =

@@ -1,7 +1,7 @@
 //! The state of replicated volumes as users see it.
 
 use gossip_core::id::NodeId;
-use gossip_core::mirror::{Mirror, Replication};
+use gossip_core::mirror::{Damage, Mirror, Replication};
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -15,14 +15,17 @@ use crate::policy::volumes::mirrors::{Companions, unavailable};
 pub struct ReplicationView {
     #[serde(flatten)]
     pub settings: Replication,
-    /// It is mounted at its full size, and all its copies are in sync.
+    /// It is mounted at its full size, and all its copies are in sync and intact.
     pub healthy: bool,
-    /// Another copy would take over if the primary were lost now, and has the jobs' images.
+    /// The volume and its jobs would move if the primary were lost now.
     pub automatic_failover: bool,
     pub problems: Vec<String>,
     /// Its only problem is that a replica has not fetched an image yet.
     #[serde(skip)]
     pub awaits_image: bool,
+    /// The volume would fail over, but its jobs would not.
+    #[serde(skip)]
+    pub has_immovable_jobs: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,6 +36,8 @@ pub struct MirrorView {
     pub percent: Option<u8>,
     /// Its ext4 image, below the node's data directory.
     pub image: String,
+    #[serde(flatten)]
+    pub damage: Damage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,7 +66,7 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
     let report = volume.leading().and_then(|held| held.copy.mirror.clone()).unwrap_or_default();
     let (name, companions) = (view.reference(), Companions::of(cluster, mirror));
     let mut problems = Vec::from_iter(unavailable(cluster, volume));
-    let is_available = problems.is_empty();
+    let (is_available, mut is_intact) = (problems.is_empty(), true);
     for copy in &mut view.copies {
         let held = volume
             .copies
@@ -87,14 +92,21 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         if state == MirrorState::Diverged {
             problems.push(format!("the copy of volume {name} on {0} has diverged; rescue what you need from DATA/{image} there, then run `starling volume rm {name} --node {0}`", copy.node));
         }
+        let damage = own.damage;
+        if damage.damaged_blocks > 0 && state <= MirrorState::InSync {
+            is_intact = false;
+            problems.push(format!("the copy of volume {name} on {} has {} damaged blocks that no other copy has repaired; if that lasts, replace the affected files from a backup", copy.node, damage.damaged_blocks));
+        }
+        if damage.conflicting_blocks > 0 {
+            problems.push(format!("the copies of volume {name} differed in {} blocks that had no checksum, and the primary's were used; check the data, then delete the others, which are in DATA/run/mirrors/{}/conflicts on {}", damage.conflicting_blocks, copy.id, copy.node));
+        }
+        let mounted = own.is_mounted && !own.is_held && is_primary;
         copy.moving_to = companions
             .requested()
             .filter(|to| is_primary && *to != node)
             .map(|to| cluster.node_name(&to));
-        (copy.state, copy.mirror) = (
-            role,
-            Some(MirrorView { state, mounted: own.is_mounted && is_primary, percent, image }),
-        );
+        (copy.state, copy.mirror) =
+            (role, Some(MirrorView { state, mounted, percent, image, damage }));
     }
     view.copies.sort_by_key(|copy| {
         copy.mirror.as_ref().map_or(MirrorState::Diverged, |mirror| mirror.state)
@@ -115,9 +127,12 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         && !replicas.is_empty()
         && report.voters.len() > 1
         && report.voters.iter().all(|node| is_up(&node));
-    let obstacle = replicas.iter().map(|node| companions.obstacle(node)).min().flatten();
-    let problem = match obstacle.or_else(|| companions.waiting_job().filter(|_| automatic_failover))
-    {
+    let obstacle = match report.primary.filter(|_| automatic_failover) {
+        Some(primary) => companions.failover_obstacle(core, primary, &replicas),
+        None => replicas.iter().map(|node| companions.obstacle(core, node)).min().flatten(),
+    };
+    let has_immovable_jobs = automatic_failover && obstacle.is_some();
+    let problem = match obstacle {
         _ if replicas.len() + 1 < settings.min_copies.into() => Some(format!(
             "has too few copies in sync, so writes wait until another is or `starling volume update {name} --min-copies 1`{cause}"
         )),
@@ -142,8 +157,9 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         .extend(problem.filter(|_| is_available).map(|problem| format!("volume {name} {problem}")));
     view.replication = Some(ReplicationView {
         settings,
-        healthy: is_available && is_complete && has_size,
-        automatic_failover: automatic_failover && has_images,
+        healthy: is_available && is_complete && has_size && is_intact,
+        automatic_failover: automatic_failover && has_images && !has_immovable_jobs,
+        has_immovable_jobs,
         problems,
         awaits_image,
     });

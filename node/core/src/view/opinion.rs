@@ -38,7 +38,10 @@ impl View<'_> {
             spec.groups.iter().find_map(|group| {
                 let open = group.indices().filter(|index| {
                     let slot = SlotId { job: *job, group: group.name.clone(), index: *index };
-                    self.cluster.state().claims(&slot).all(|(node, _)| self.cluster.is_lost(node))
+                    self.cluster
+                        .state()
+                        .claims(&slot)
+                        .all(|(node, claim)| self.cluster.is_claim_lost(node, claim))
                 });
                 if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open) {
                     return Some(why);

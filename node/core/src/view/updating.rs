@@ -45,8 +45,11 @@ impl View<'_> {
         told.held = spec.update.canaries.is_some();
         let runs_nowhere = spec.slots(job).all(|slot| roll.is_vacant(&slot));
         for slot in spec.slots(job).filter(|slot| runs_nowhere || !roll.is_vacant(slot)) {
-            let claims =
-                self.cluster.state().claims(&slot).filter(|(node, _)| !self.cluster.is_lost(node));
+            let claims = self
+                .cluster
+                .state()
+                .claims(&slot)
+                .filter(|(node, claim)| !self.cluster.is_claim_lost(node, claim));
             // Of several the one that is to stay.
             let best = claims.max_by_key(|(node, claim)| claim.rank(**node));
             all += 1;

@@ -120,7 +120,9 @@ impl Allocations {
         node_counts: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let counts = |generation: &Generation| only.is_none_or(|only| only == generation);
-        let mut claims = cluster.state().claims(slot).filter(|(node, _)| node_counts(node));
+        let mut claims = cluster.state().claims(slot).filter(|(node, claim)| {
+            node_counts(node) && !crate::policy::volumes::mirrors::is_fenced(cluster, node, claim)
+        });
         claims.any(|(_, claim)| counts(&claim.generation))
             || self.of_slot(slot).any(|it| counts(&it.generation) && it.stop.is_none())
     }

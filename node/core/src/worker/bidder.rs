@@ -17,6 +17,7 @@ use gossip_core::resources::Resources;
 use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
 use gossip_core::spec::{COUNT_MAX, GroupSpec, JobSpec};
 
+use crate::policy::eligibility::Candidate;
 use crate::worker::footprint::{Bound, Footprint};
 use crate::worker::ledger::{Hold, Ledger};
 use crate::worker::stock::{Stock, pressure_price};
@@ -207,21 +208,14 @@ impl Bidder {
 
     /// Why this node never runs a group that others might.
     pub fn unfit(&self, group: &GroupSpec) -> Option<Decline> {
-        let elsewhere =
-            group.constraints.iter().find_map(|it| it.against(&self.place)).or_else(|| {
-                let architecture = Some(gossip_core::container::local_architecture());
-                let is_allowed = group.pod()?.affinity.allows(
-                    &self.place.name,
-                    &self.place.labels,
-                    architecture,
-                );
-                (!is_allowed).then(|| "its node affinity excludes this node".to_owned())
-            });
-        let elsewhere = elsewhere.or_else(|| self.stock.platform_mismatch(group));
-        let distrust = group.needs_trust(&self.place.id).filter(|_| self.trust == Trust::Withheld);
-        let distrust = distrust.map(|asks| format!("{asks}, and this node has no --trust-jobs"));
-        let lack = || self.lacks.against(group);
-        Some(Decline::Unfit { reason: elsewhere.or(distrust).or_else(lack)? })
+        Some(Decline::Unfit { reason: self.obstacle(group).or_else(|| self.lacks.against(group))? })
+    }
+
+    /// The part of [`Self::unfit`] that other nodes can see too.
+    pub(crate) fn obstacle(&self, group: &GroupSpec) -> Option<String> {
+        let (place, trusts_jobs) = (&self.place, self.trust == Trust::Given);
+        let candidate = Candidate { place, architecture: std::env::consts::ARCH, trusts_jobs };
+        candidate.obstacle(group, |needed| self.stock.emulated.contains(needed))
     }
 
     /// Whether no greater call of that group was answered; else the epoch of that one.

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use gossip_core::advert::{Details, Disk};
-use gossip_core::container::{ImageSpec, architecture_of, local_architecture};
+use gossip_core::container::{ImageSpec, architecture_of};
 use gossip_core::id::ContentHash;
 use gossip_core::spec::GroupSpec;
 
@@ -91,24 +91,6 @@ impl Stock {
     pub(crate) fn may_have(details: &Details, image: &ImageSpec) -> bool {
         let id = image.id_for(architecture(details).unwrap_or_default());
         id.is_some_and(|id| details.images.may_have(&id))
-    }
-
-    /// Why this node cannot run one of a group's images, if it cannot.
-    pub fn platform_mismatch(&self, group: &GroupSpec) -> Option<String> {
-        let here = local_architecture();
-        let images = group.tasks.iter().filter_map(|task| task.run.image());
-        images.filter(|image| !image.runs_on(here)).find_map(|image| {
-            let ((needed, _), pins) = image.pin_for(here).zip(image.current_pins())?;
-            let (name, platforms) = (&image.name, pins.platforms());
-            let reason = format!("this node is linux/{here}, and {name} is for {platforms}");
-            (!self.emulated.contains(needed.as_str())).then_some(reason)
-        })
-    }
-
-    /// Whether the node with this advert runs a group's images without an emulator.
-    pub fn platform_matches(details: &Details, group: &GroupSpec) -> bool {
-        let mut images = group.tasks.iter().filter_map(|task| task.run.image());
-        architecture(details).is_none_or(|it| images.all(|image| image.runs_on(it)))
     }
 
     /// Whether anything must be fetched before a copy of a group starts here.

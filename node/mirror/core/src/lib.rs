@@ -11,16 +11,17 @@
 //! 6. A primary that starts compares each replica with its own copy before that confirms anything.
 //! 7. So does every new connection. A copy on a replaced or restored disk is not in sync.
 //! 8. A diverged copy is never overwritten.
+//! 9. A primary that starts behind an in-sync replica hands over to it.
 
 mod consensus;
-mod dirty;
+mod lineage;
 mod machine;
 mod record;
 mod tenure;
 
 pub use self::consensus::{Acceptor, Ballot, Vote};
-pub use self::dirty::{Baseline, DirtyRegions, Regions};
-pub use self::machine::{Body, Effect, Input, Machine, Message, Peer, Stored};
+pub use self::lineage::{Lineage, Position};
+pub use self::machine::{Body, Effect, Input, Machine, Message, PING_EVERY, Peer, Stored};
 pub use self::record::{Era, Incarnation, Node, Record, Term, Version};
 pub use self::tenure::{Goal, Progress, Tenure};
 

@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::{Outcome, Proposal};
 use crate::{
-    Acceptor, Ballot, Era, Goal, Incarnation, Millis, Node, PROMOTE_AFTER, Progress, Record,
-    Tenure, Term, Vote,
+    Acceptor, Ballot, Era, Goal, Incarnation, Lineage, Millis, Node, PROMOTE_AFTER, Position,
+    Progress, Record, Tenure, Term, Vote,
 };
 
-const PING_EVERY: Millis = 1_000;
+/// Pings are due at multiples of this, so those of all volumes can travel together.
+pub const PING_EVERY: Millis = 1_000;
 /// A peer that was heard this recently can get a copy or a vote.
 const RECENT: Millis = 3_000;
 const RETRY_AFTER: Millis = 500;
@@ -26,8 +27,11 @@ pub struct Stored<N: Node> {
     /// Its copy may hold acknowledged writes that the primary lacks.
     pub is_diverged: bool,
     /// Rises while its copy is written. A peer that has seen a greater one proves a restored disk.
-    stamp: u64,
+    pub stamp: u64,
     stamps: BTreeMap<N, (Incarnation, u64)>,
+    /// That of the last primary that it heard.
+    #[serde(default)]
+    pub lineage: Lineage,
 }
 
 impl<N: Node> Stored<N> {
@@ -39,13 +43,8 @@ impl<N: Node> Stored<N> {
             is_diverged: false,
             stamp: 0,
             stamps: BTreeMap::new(),
+            lineage: Lineage::default(),
         }
-    }
-
-    fn message(&self, to: N, body: Body<N>) -> Option<Box<Message<N>>> {
-        let Self { incarnation, is_diverged, stamp, .. } = *self;
-        let (record, your_stamp) = (self.record.clone()?, self.stamps.get(&to).copied());
-        Some(Box::new(Message { incarnation, is_diverged, record, stamp, your_stamp, body }))
     }
 
     /// Returns whether it is new. The stamp of an incarnation is kept while that could be promoted,
@@ -67,9 +66,27 @@ pub struct Message<N: Node> {
     incarnation: Incarnation,
     is_diverged: bool,
     record: Record<N>,
-    stamp: u64,
+    /// It must be on the sender's disk.
+    pub stamp: u64,
     your_stamp: Option<(Incarnation, u64)>,
+    /// Daemons of 0.2.0 send none.
+    history: Option<History>,
     pub body: Body<N>,
+}
+
+impl<N: Node> Message<N> {
+    /// Changes when the sender restarts.
+    pub fn process(&self) -> Option<u64> {
+        self.history.as_ref().map(|history| history.process)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct History {
+    process: u64,
+    count: u64,
+    /// Set by a primary that has begun to serve.
+    lineage: Option<Lineage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,6 +106,8 @@ pub enum Input<N: Node> {
     Message(N, Box<Message<N>>),
     Goal(Goal<N>),
     Progress(Progress<N>),
+    /// This node's copy has stored a flush.
+    Position(Position),
     /// The copy was written since the last such input.
     Stamp,
     /// A comparison found that this in-sync copy differs from the primary's.
@@ -122,6 +141,9 @@ pub struct Machine<N: Node> {
     nonce: u64,
     stored: Stored<N>,
     is_dirty: bool,
+    position: Position,
+    /// Whether the record's primary has shown its lineage.
+    knows_lineage: bool,
     tenure: Option<Tenure<N>>,
     /// A sole voter that restarts waits for the other holders, since one may have been promoted.
     awaited: BTreeSet<N>,
@@ -151,6 +173,8 @@ impl<N: Node> Machine<N> {
             nonce,
             stored,
             is_dirty: false,
+            position: Position::default(),
+            knows_lineage: false,
             tenure,
             awaited,
             peers: BTreeMap::new(),
@@ -184,23 +208,36 @@ impl<N: Node> Machine<N> {
 
     /// Whether this node may read and write the volume, and connect to replicas.
     pub fn may_serve(&self, now: Millis) -> bool {
-        self.tenure().is_some_and(|tenure| tenure.is_settled && tenure.has_lease(now))
+        self.tenure().is_some_and(|tenure| {
+            tenure.is_settled && tenure.has_lease(now) && tenure.start().is_some()
+        })
     }
 
     /// Whether this copy may take writes from a connection. Ask again after every input.
     pub fn accepts(&self, from: N, term: Term<N>) -> bool {
-        let is_primary = |record: &Record<N>| record.primary == from && record.term() == term;
-        self.record().is_some_and(is_primary) && !self.stored.is_diverged && !self.is_surplus()
+        let is_primary = |record: &Record<N>| {
+            record.primary == from && record.term() == term && record.holders.contains(&self.me)
+        };
+        self.record().is_some_and(is_primary) && !self.stored.is_diverged
     }
 
     /// Both ends of a block stream handle the other's greeting first, which reveals a restored disk.
     pub fn greeting(&self, to: N) -> Option<Box<Message<N>>> {
-        self.stored.message(to, Body::Newer)
+        self.message(to, Body::Newer)
+    }
+
+    fn message(&self, to: N, body: Body<N>) -> Option<Box<Message<N>>> {
+        let Stored { incarnation, is_diverged, stamp, .. } = self.stored;
+        let (record, your_stamp) = (self.record()?.clone(), self.stored.stamps.get(&to).copied());
+        let lineage = self.tenure().and_then(Tenure::start).map(|_| self.stored.lineage.clone());
+        let history = Some(History { process: self.nonce, count: self.position.count, lineage });
+        Some(Message { incarnation, is_diverged, record, stamp, your_stamp, history, body }.into())
     }
 
     /// Whether other copies have replaced this node's, so that it can be deleted.
     pub fn is_surplus(&self) -> bool {
         !self.stored.is_diverged
+            && (self.knows_lineage || self.position == Position::default())
             && self.record().is_some_and(|record| !record.holders.contains(&self.me))
     }
 
@@ -212,7 +249,7 @@ impl<N: Node> Machine<N> {
     }
 
     pub fn handle(&mut self, now: Millis, input: Input<N>, out: &mut Vec<Effect<N>>) {
-        let is_routine = matches!(input, Input::Progress(_));
+        let is_routine = matches!(input, Input::Progress(_) | Input::Position(_));
         match input {
             Input::Tick => {}
             Input::Message(from, message) => self.receive(now, from, *message),
@@ -222,6 +259,7 @@ impl<N: Node> Machine<N> {
             Input::Progress(progress) => {
                 self.tenure.iter_mut().for_each(|tenure| tenure.note_progress(now, progress))
             }
+            Input::Position(position) => self.position = position,
             Input::Stamp => {
                 (self.stored.stamp, self.is_dirty) = (self.stored.stamp + 1, true);
                 self.announce_stamp(now);
@@ -235,17 +273,19 @@ impl<N: Node> Machine<N> {
         if !is_routine {
             self.propose(now);
             self.ping(now);
+            self.open(now);
         }
         out.extend(std::mem::take(&mut self.is_dirty).then_some(Effect::Save));
         let Some(record) = &self.stored.record else { return };
         self.tenure.iter_mut().for_each(|tenure| tenure.release(now, record));
-        for (to, body) in self.outbox.drain(..) {
-            out.extend(self.stored.message(to, body).map(|message| Effect::Send(to, message)));
+        for (to, body) in std::mem::take(&mut self.outbox) {
+            out.extend(self.message(to, body).map(|message| Effect::Send(to, message)));
         }
     }
 
     fn receive(&mut self, now: Millis, from: N, message: Message<N>) {
-        let Message { incarnation, is_diverged, record, stamp, your_stamp, body } = message;
+        let Message { incarnation, is_diverged, record, stamp, your_stamp, history, body } =
+            message;
         if your_stamp
             .is_some_and(|(of, seen)| of == self.stored.incarnation && seen > self.stored.stamp)
         {
@@ -262,16 +302,47 @@ impl<N: Node> Machine<N> {
             std::cmp::Ordering::Equal => {}
             std::cmp::Ordering::Greater => return self.outbox.push((from, Body::Newer)),
         }
+        let seen = self.stored.stamps.get(&from);
+        let is_restored = seen.is_some_and(|(of, seen)| *of == incarnation && *seen > stamp);
+        let is_ahead = history.as_ref().is_some_and(|peer| peer.count > self.position.count);
+        self.tenure.iter_mut().for_each(|own| own.note_position(from, is_ahead && !is_restored));
+        if self.record().is_some_and(|record| record.is_primary(from, incarnation)) {
+            self.follow_lineage(history);
+        }
         self.deliver(now, (from, incarnation), body);
         // A restored node that learned of it only in a failover would lose its vote just then.
-        if self
-            .stored
-            .stamps
-            .get(&from)
-            .is_some_and(|(of, seen)| *of == incarnation && *seen > stamp)
-        {
-            self.outbox.push((from, Body::Newer));
+        self.outbox.extend(is_restored.then_some((from, Body::Newer)));
+    }
+
+    fn follow_lineage(&mut self, history: Option<History>) {
+        let lineage = history.map_or(Some(Lineage::default()), |history| history.lineage);
+        let Some(lineage) = lineage else { return };
+        let is_diverged = self.stored.is_diverged || lineage.excludes(self.position);
+        self.is_dirty |= is_diverged != self.stored.is_diverged || lineage != self.stored.lineage;
+        (self.stored.is_diverged, self.stored.lineage) = (is_diverged, lineage);
+        self.knows_lineage = true;
+    }
+
+    fn open(&mut self, now: Millis) {
+        if self.tenure().is_none_or(|tenure| tenure.start().is_some()) {
+            return;
         }
+        let peers = self.recent_peers(now);
+        let (Some(tenure), Some(record)) = (&mut self.tenure, &self.stored.record) else { return };
+        tenure.try_open(now, record, &peers, || {
+            self.is_dirty = true;
+            let name = self.nonce ^ (record.version.1 << 1) ^ (u64::from(record.version.0.0) << 32);
+            self.stored.lineage.extend(self.position, name)
+        });
+    }
+
+    /// The nodes that have replied lately, and this one.
+    fn recent_peers(&self, now: Millis) -> BTreeMap<N, Peer> {
+        let own = Peer { heard: now, incarnation: self.stored.incarnation, is_diverged: false };
+        let mut peers = self.peers.clone();
+        peers.retain(|_, peer| now < peer.heard + RECENT);
+        peers.insert(self.me, own);
+        peers
     }
 
     /// Every voter must be able to reveal a restore, since the primary may be down by then.
@@ -369,7 +440,7 @@ impl<N: Node> Machine<N> {
         }
         (self.stored.record, self.stored.acceptor, self.is_dirty) =
             (Some(record), Acceptor::default(), true);
-        (self.proposal, self.highest_round) = (None, 0);
+        (self.proposal, self.highest_round, self.knows_lineage) = (None, 0, false);
         (self.primary_heard, self.next_ping, self.next_try) = (now, now, now);
         self.awaited.clear();
         // These are about the old record, and would be sent with the new one.
@@ -386,6 +457,7 @@ impl<N: Node> Machine<N> {
             record.holders.extend(old.holders);
         }
         (self.stored.is_diverged, self.tenure) = (false, None);
+        self.stored.lineage = Lineage::default();
         self.adopt(now, record);
     }
 
@@ -404,7 +476,7 @@ impl<N: Node> Machine<N> {
         let is_needed =
             self.tenure.is_some() || (now >= self.primary_heard + RECENT && !self.is_surplus());
         if is_needed && now >= self.next_ping {
-            self.next_ping = now + PING_EVERY;
+            self.next_ping = (now + 1).next_multiple_of(PING_EVERY);
             self.broadcast(now, self.contacts(), Body::Ping(now, self.nonce));
         }
     }
@@ -412,12 +484,7 @@ impl<N: Node> Machine<N> {
     fn next_record(&self, now: Millis) -> Option<Record<N>> {
         let record = self.record()?;
         if let Some(tenure) = self.tenure() {
-            let mut peers = self.peers.clone();
-            peers.retain(|_, peer| now < peer.heard + RECENT);
-            peers.insert(
-                self.me,
-                Peer { heard: now, incarnation: self.stored.incarnation, is_diverged: false },
-            );
+            let peers = self.recent_peers(now);
             return tenure.next_record(now, record, &peers).filter(|_| self.awaited.is_empty());
         }
         // Replicas take turns, so that they seldom compete.

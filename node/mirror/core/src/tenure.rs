@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, LEASE, Millis, Node, Peer, Record};
+use crate::{Incarnation, LEASE, Millis, Node, Peer, Position, Record};
 
 /// How long a flush waits for a replica that is disconnected, being compared, or slow.
 const WAIT_DISCONNECTED: Millis = 1_000;
 const WAIT_COMPARING: Millis = 3_000;
 const WAIT_SLOW: Millis = 15_000;
+/// How long a new primary waits to hear whether an in-sync replica is ahead of it.
+const WAIT_POSITIONS: Millis = 3_000;
 
 /// Where the copies and votes should be. The primary approaches it in safe steps.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -49,9 +51,17 @@ struct Link {
     confirmed: u64,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Phase<N> {
+    /// With the time at which it could first have served, and whether each peer is ahead.
+    Opening(Option<Millis>, BTreeMap<N, bool>),
+    Open(Position),
+}
+
 /// The state of a primary, from its start or promotion until it stops or is replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tenure<N: Node> {
+    phase: Phase<N>,
     pub(crate) goal: Option<Goal<N>>,
     /// False while an unknown proposal, or one for another primary, may be chosen.
     pub(crate) is_settled: bool,
@@ -71,6 +81,7 @@ pub struct Tenure<N: Node> {
 impl<N: Node> Tenure<N> {
     pub(crate) fn new() -> Self {
         Self {
+            phase: Phase::Opening(None, BTreeMap::new()),
             goal: None,
             is_settled: false,
             is_contested: false,
@@ -82,6 +93,47 @@ impl<N: Node> Tenure<N> {
             synced: 0,
             released: 0,
             waiting_since: 0,
+        }
+    }
+
+    /// The position from which it serves, once it does.
+    pub fn start(&self) -> Option<Position> {
+        if let Phase::Open(start) = self.phase { Some(start) } else { None }
+    }
+
+    pub(crate) fn note_position(&mut self, node: N, is_ahead: bool) {
+        if let Phase::Opening(_, peers) = &mut self.phase {
+            peers.insert(node, is_ahead);
+        }
+    }
+
+    fn replica_ahead(&self, record: &Record<N>, peers: &BTreeMap<N, Peer>) -> Option<N> {
+        let Phase::Opening(_, heard) = &self.phase else { return None };
+        peers.iter().find_map(|(node, peer)| {
+            let is_in_sync = record.is_in_sync(*node, peer.incarnation) && !peer.is_diverged;
+            (is_in_sync && heard.get(node) == Some(&true)).then_some(*node)
+        })
+    }
+
+    /// Calls `begin_run` if it may now begin to serve.
+    pub(crate) fn try_open(
+        &mut self,
+        now: Millis,
+        record: &Record<N>,
+        peers: &BTreeMap<N, Peer>,
+        begin_run: impl FnOnce() -> Position,
+    ) {
+        if self.is_settled
+            && self.has_lease(now)
+            && self.replica_ahead(record, peers).is_none()
+            && let Phase::Opening(since, heard) = &mut self.phase
+        {
+            let is_known = |node: &N| *node == record.primary || heard.contains_key(node);
+            if record.in_sync.keys().all(is_known)
+                || now >= *since.get_or_insert(now) + WAIT_POSITIONS
+            {
+                self.phase = Phase::Open(begin_run());
+            }
         }
     }
 
@@ -102,6 +154,10 @@ impl<N: Node> Tenure<N> {
     /// A connection that this denies must be closed.
     pub fn has_link(&self, node: N) -> bool {
         self.links.contains_key(&node)
+    }
+
+    pub fn lease_until(&self) -> Millis {
+        self.lease_until
     }
 
     pub(crate) fn has_lease(&self, now: Millis) -> bool {
@@ -210,7 +266,13 @@ impl<N: Node> Tenure<N> {
         peers: &BTreeMap<N, Peer>,
     ) -> Option<Record<N>> {
         let mut next = record.clone();
-        if self.is_settled {
+        if let Some(node) = self.replica_ahead(record, peers) {
+            next.in_sync.remove(&record.primary);
+            next.set_primary(node);
+            if next.voters.len() == 1 {
+                next.voters = [(node, next.in_sync[&node])].into();
+            }
+        } else if self.is_settled {
             self.update_in_sync(now, &mut next, peers);
             if let Some(goal) = &self.goal {
                 self.approach(goal, &mut next, peers);

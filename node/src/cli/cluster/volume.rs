@@ -47,7 +47,7 @@ pub(crate) enum VolumeCommand {
         replication: ReplicationArgs,
     },
     /// Replicate a volume, grow it, or make it a plain one again
-    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["copies", "size", "min_copies"]))]
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["copies", "size", "min_copies", "rebuild_after"]))]
     Update {
         /// NAME or NAMESPACE/NAME
         name: String,
@@ -159,11 +159,15 @@ pub(crate) struct ReplicationArgs {
     /// Make writes wait while fewer copies are in sync [default: 1]
     #[arg(long, value_name = "N")]
     min_copies: Option<u8>,
+    /// Rebuild a replica elsewhere once it has been away this long [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = starling_api::volumes::replication::parse_rebuild_after)]
+    rebuild_after: Option<u32>,
 }
 
 impl ReplicationArgs {
     fn request(self) -> ReplicationRequest {
-        ReplicationRequest { copies: self.copies, min_copies: self.min_copies, size: self.size }
+        let Self { copies, size, min_copies, rebuild_after } = self;
+        ReplicationRequest { copies, min_copies, size, rebuild_after_s: rebuild_after }
     }
 }
 

@@ -118,6 +118,9 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     if options.trust_jobs {
         args.push("--trust-jobs=true".into());
     }
+    if options.witness {
+        args.push("--witness=true".into());
+    }
     if !options.mdns {
         args.push("--mdns=false".into());
     }

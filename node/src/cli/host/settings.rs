@@ -46,6 +46,8 @@ pub(crate) struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trust_jobs: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) witness: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mdns: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) image_rate: Option<u64>,
@@ -90,6 +92,7 @@ impl Settings {
             cpu_milli: self.cpu_milli.or(others.cpu_milli),
             memory_bytes: self.memory_bytes.or(others.memory_bytes),
             trust_jobs: self.trust_jobs.or(others.trust_jobs),
+            witness: self.witness.or(others.witness),
             mdns: self.mdns.or(others.mdns),
             image_rate: self.image_rate.or(others.image_rate),
             tcp: self.tcp.or(others.tcp),
@@ -114,6 +117,7 @@ impl Settings {
             capacity_cpu_milli: self.cpu_milli,
             capacity_memory: self.memory_bytes,
             trust_jobs: self.trust_jobs.unwrap_or(false),
+            witness: self.witness.unwrap_or(false),
             mdns: self.mdns.unwrap_or(true),
             // None and nothing at all are the same: no budget.
             image_rate: self.image_rate.filter(|rate| *rate > 0),

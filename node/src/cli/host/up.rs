@@ -68,6 +68,10 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "BOOL", env = "STARLING_TRUST_JOBS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
     trust_jobs: Option<bool>,
+    /// Vote for replicated volumes, but keep no copies of them
+    #[arg(long, value_name = "BOOL", env = "STARLING_WITNESS", num_args = 0..=1,
+        require_equals = true, default_missing_value = "true", help_heading = "This host")]
+    witness: Option<bool>,
     /// Use multicast DNS to find members whose addresses changed; defaults to true
     #[arg(long, value_name = "BOOL", env = "STARLING_MDNS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
@@ -179,6 +183,7 @@ impl HostArgs {
             cpu_milli: self.cpus,
             memory_bytes: self.memory,
             trust_jobs: self.trust_jobs,
+            witness: self.witness,
             mdns: self.mdns,
             image_rate: self.image_rate,
             tcp: self.tcp.options(),

@@ -1,4 +1,4 @@
-//! `testnet sim --mirror`: seeded runs of the protocol of replicated volumes, and its model check.
+//! `testnet sim --mirror`: seeded runs of the mirror daemon and its protocol, and the model check.
 
 use serde_json::json;
 
@@ -9,8 +9,11 @@ use crate::commands::table::{columns, row};
 pub(super) fn run(args: &Sim) -> Report {
     let (mut writes, mut failed) = (0, Vec::new());
     for seed in args.first..args.first.saturating_add(args.seeds) {
-        let restores = mirror_model::simulate_restores(seed, None);
-        match restores.and_then(|()| mirror_model::simulate(seed, None)) {
+        match mirror_model::simulate_daemon(seed, args.trace) {
+            Ok(count) => writes += count,
+            Err(violation) => failed.push(format!("seed {seed} of the daemon: {violation}")),
+        }
+        match mirror_model::simulate(seed, None) {
             Ok(count) => writes += u64::from(count),
             Err(violation) => failed.push(format!("seed {seed}: {violation:?}")),
         }

@@ -10,6 +10,7 @@ use gossip_core::resources::show_bytes;
 use mirror::{Client, VolumeStatus};
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
+use starling_core::Core;
 
 use super::convert::{self, Content};
 use crate::error::ServiceError;
@@ -67,10 +68,15 @@ async fn perform(manager: &VolumeManager, call: Call) -> Result<(), ServiceError
     let client = client(manager)?;
     match call {
         Call::Probe(bytes) => {
+            let is_witness =
+                |core: &Core, _| core.state().node(&core.me()).is_some_and(|card| card.witness);
+            if bytes > 0 && manager.agent.store.look(is_witness).await? {
+                return Err(cannot_replicate("it is a witness, which keeps no copies"));
+            }
             let free = rustix::fs::statvfs(manager.agent.runtime.directory())
                 .map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
                 .saturating_sub(RESERVE_BYTES);
-            (free >= bytes).then_some(()).ok_or_else(|| {
+            (free >= gossip_core::mirror::disk_bytes(bytes)).then_some(()).ok_or_else(|| {
                 cannot_replicate(format!("its disk has only {} to spare", show_bytes(free)))
             })
         }
@@ -138,7 +144,7 @@ fn check_promotion(me: NodeId, status: &VolumeStatus, force: bool) -> Result<(),
         ),
         None => "it has had no contact with the other copies since it started".to_owned(),
     };
-    Err(Complaint::new("needs_force", "this copy may lack acknowledged writes").because(why).hint("make sure that the other node is off, then add --force; its copy is kept if it returns with more data"))
+    Err(Complaint::new("needs_force", "this copy may lack acknowledged writes").because(why).hint("choose the in-sync copy with --node, make sure that the old primary is off, then add --force; its copy is kept if it returns with more data"))
 }
 
 async fn await_verification(
@@ -146,16 +152,25 @@ async fn await_verification(
     id: u64,
     replicas: &[NodeId],
 ) -> Result<(), ServiceError> {
-    while !replicas.is_empty() {
+    loop {
         let status = status(manager, id).await?;
-        let link = |node| {
-            status.links.get(node).filter(|link| link.is_current).map(|link| link.is_verifying)
-        };
-        match replicas.iter().map(link).collect::<Option<Vec<_>>>() {
-            Some(pending) if pending.contains(&true) => {}
-            Some(_) => return Ok(()),
-            None => break,
+        let link = |node| status.links.get(node).filter(|link| link.is_current);
+        let Some(links) = replicas.iter().map(link).collect::<Option<Vec<_>>>() else { break };
+        if status.is_scrubbing || links.iter().any(|link| link.is_verifying) {
+            continue;
         }
+        let conflicts: u64 = links.iter().map(|link| link.conflicts).sum();
+        let blocks = status.damage.damaged_blocks + conflicts;
+        if blocks > 0 {
+            return Err(ServiceError::conflict(
+                Complaint::new("copies_differ", "the volume is damaged")
+                    .because(format!("{blocks} blocks are not known to be right in any copy"))
+                    .hint("see `starling status`, and replace the affected files from a backup"),
+            ));
+        } else if links.is_empty() {
+            break;
+        }
+        return Ok(());
     }
     Err(ServiceError::conflict(
         Complaint::new("volume", "the copies were not compared")

@@ -109,7 +109,7 @@ impl VolumeManager {
             (
                 core.state().level(),
                 core.state().mirrors().count(),
-                Vec::from_iter(core.state().nodes().map(|(node, _)| *node)),
+                Vec::from_iter(core.state().nodes().map(|(node, card)| (*node, card.emptied))),
             )
         };
         let (level, count, mut nodes) = self.agent.store.look(look).await?;
@@ -123,11 +123,13 @@ impl VolumeManager {
             ))
             .hint("remove one first"));
         }
-        nodes.retain(|node| !holders.contains(node));
+        nodes.retain(|(node, _)| !holders.contains(node));
         let (mut able, mut reasons) = (holders.to_vec(), Vec::new());
-        for (node, result) in nodes
+        let drained = nodes.extract_if(.., |(_, drain)| drain.is_some()).count();
+        reasons.extend((drained > 0).then(|| format!("drained nodes: {drained}")));
+        for ((node, _), result) in nodes
             .iter()
-            .zip(join_all(nodes.iter().map(|node| self.probe(*node, wanted.size))).await)
+            .zip(join_all(nodes.iter().map(|(node, _)| self.probe(*node, wanted.size))).await)
         {
             result.map_or_else(|error| reasons.push(summary(error)), |()| able.push(*node));
         }
@@ -154,7 +156,11 @@ impl VolumeManager {
             .unwrap_or(preferred);
         self.probe(node, wanted.size).await?;
         call(self, node, Call::Create(name.clone(), wanted, from)).await?;
-        self.await_healthy(name, able.len() > 2).await
+        let voters = |core: &Core, _| {
+            let nodes = core.state().nodes();
+            nodes.filter(|(node, card)| card.mirror_port.is_some() && !core.is_lost(node)).count()
+        };
+        self.await_healthy(name, self.agent.store.look(voters).await? > 2).await
     }
 
     /// Returns the problems that remain.
@@ -164,10 +170,10 @@ impl VolumeManager {
         expects_failover: bool,
     ) -> Result<Vec<String>, ServiceError> {
         let is_ready = |volume: &VolumeView| {
-            volume
-                .replication
-                .as_ref()
-                .is_some_and(|now| now.healthy && (now.automatic_failover || !expects_failover))
+            volume.replication.as_ref().is_some_and(|now| {
+                now.healthy
+                    && (now.automatic_failover || now.has_immovable_jobs || !expects_failover)
+            })
         };
         self.await_volume_within(name, HEALTHY_WITHIN, is_ready).await;
         let volume = self.volume(name).await?;
@@ -372,7 +378,7 @@ impl VolumeManager {
         })
     }
 
-    /// Compares all blocks of the connected copies.
+    /// Checks all blocks of the connected copies, and repairs them.
     pub(crate) async fn verify_volume(
         &self,
         principal: &Principal,
@@ -380,11 +386,20 @@ impl VolumeManager {
     ) -> Result<VolumeReport, ServiceError> {
         let (name, before, mirror) = self.replicated(principal, text).await?;
         let Err(error) = call(self, primary(&before)?, Call::Verify(mirror.id)).await else {
+            let now = self.volume(&name).await?;
+            let repairs = now.copies.iter().filter_map(|copy| {
+                let blocks = copy.mirror.as_ref()?.damage.repaired_blocks;
+                (blocks > 0).then(|| format!("blocks recently repaired on {}: {blocks}", copy.node))
+            });
             return Ok(VolumeReport {
-                notices: problems(&before),
+                notices: repairs.chain(problems(&now)).collect(),
                 ..self.changed(principal, "verify_volume", &name)
             });
         };
+        if error.code() == "copies_differ" {
+            return Err(error);
+        }
+        // A daemon of 0.2.0 has no checksums, and marks a replica that differs.
         let diverged = |volume: &VolumeView| {
             volume
                 .copies

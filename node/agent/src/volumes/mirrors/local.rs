@@ -12,20 +12,18 @@ use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::moment::WallTime;
 use gossip_core::volume::{OnDisk, VolumeCopy};
-use mirror::{Client, Goal, Record, Term, VolumeStatus, mounts};
+use mirror::{Client, Goal, Record, Term, VolumePlan, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::ledger::AllocationId;
 use starling_core::view::mirror_views::MirrorPlacement;
 
+use super::faults::{self, Faults};
 use super::full_disk::{FullDisk, Role, TaskHealth, Usage};
+use super::tasks::Tasks;
 use crate::agent::Agent;
 use crate::host::launch::naming;
 use crate::host::usage::Space;
 
-/// A copy or vote that has not worked for this long is rebuilt on another node.
-const REBUILD_AFTER: Duration = Duration::from_secs(30);
-/// How long such a node is passed over.
-const AVOIDED_FOR: Duration = Duration::from_secs(300);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 /// An attempt may restart the tasks.
 const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
@@ -43,6 +41,8 @@ pub(super) struct Facts {
     /// Whether a task is using it that would not start again.
     has_last_run: bool,
     health: Vec<TaskHealth>,
+    /// The other nodes that last reported a working copy.
+    replicas: BTreeSet<NodeId>,
     /// Each member's name and port.
     nodes: BTreeMap<NodeId, (String, u16)>,
 }
@@ -66,9 +66,15 @@ impl Facts {
         let users = core.allocations().values().filter(|own| {
             is_named && core.state().spec(&own.claim.generation.spec).is_some_and(names_it)
         });
+        let key = directory(mirror.id);
+        let replicas = core.state().nodes().filter(|(node, card)| {
+            let copy = card.volumes.get(&key).filter(|_| **node != core.me());
+            copy.is_some_and(|copy| copy.error.is_none() || core.is_lost(node))
+        });
         Self {
+            replicas: replicas.map(|(node, _)| *node).collect(),
             mirror: mirror.clone(),
-            stated: core.volume_copies().get(&directory(mirror.id)).cloned(),
+            stated: core.volume_copies().get(&key).cloned(),
             placement: core.mirror_placement(mirror, failing),
             has_last_run: users.clone().any(|own| {
                 core.state().spec(&own.claim.generation.spec).is_some_and(|spec| spec.runs_once())
@@ -101,28 +107,27 @@ pub(super) struct Local {
     running: Option<(Operation, JoinHandle<io::Result<()>>)>,
     /// When the last operation failed, and why.
     failure: Option<(Instant, String)>,
+    /// That of the file system when it was mounted.
+    size: Option<u64>,
     /// The size that the file system has grown to, and the last attempt that failed.
     grown: u64,
     not_grown: Option<(Instant, String)>,
     unmounted_since: Option<Instant>,
-    /// When each node was first and last seen not to work.
-    faults: BTreeMap<NodeId, (Instant, Instant)>,
+    faults: Faults,
+    tasks: Tasks,
+    trim: super::trim::Trim,
     goal: Option<(Term, Goal)>,
     full_disk: FullDisk,
     write_back: super::write_back::WriteBack,
 }
 
 impl Local {
-    pub(super) fn goal(&self) -> Option<(Term, Goal)> {
-        self.goal.clone()
+    pub(super) fn plan(&self, size: u64) -> VolumePlan {
+        VolumePlan { size, goal: self.goal.clone(), tasks: self.tasks.pids() }
     }
 
     pub(super) fn failing(&self) -> BTreeSet<NodeId> {
-        self.faults
-            .iter()
-            .filter(|(_, (first, last))| *last >= *first + REBUILD_AFTER)
-            .map(|(node, _)| *node)
-            .collect()
+        self.faults.failing()
     }
 
     pub(super) fn reap(&mut self) {
@@ -182,8 +187,11 @@ impl Local {
             *node != me && report.in_sync.contains(node) && report.connected.contains(node)
         });
         self.failure.take_if(|(at, _)| report.primary != Some(me) && at.elapsed() > RETRY_AFTER);
-        if status.may_serve {
-            report.size = mounts::file_system_bytes(&client.store, id).unwrap_or(0).max(self.grown);
+        if status.may_serve || status.is_exported {
+            // A damaged superblock must not look like a file system that has yet to grow.
+            let read = || mounts::file_system_bytes(&client.store, id).ok().flatten();
+            self.size = self.size.filter(|_| status.is_exported).or_else(read);
+            report.size = self.size.or(status.size).unwrap_or(0).max(self.grown);
         }
         let growth = status.size.filter(|size| {
             *size > report.size
@@ -200,11 +208,18 @@ impl Local {
         let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
         report.is_mounted = is_up && successor.is_none() && offline_growth.is_none();
 
+        report.is_held = is_up && !status.may_serve;
+        self.tasks.update(agent, &facts.users);
+        // A paused task whose volume has moved must not run again before it is killed.
+        if is_up {
+            self.tasks.hold(agent, report.is_held);
+        }
         if report.is_mounted {
-            let tasks = naming::running_parts(&agent.runtime, &facts.users)
-                .into_iter()
-                .map(|(task, ..)| task);
-            self.write_back.step(&client.store, id, tasks.collect());
+            self.write_back.step(&client.store, id, self.tasks.ids());
+            let is_ready = |node| report.in_sync.contains(node) && report.connected.contains(node);
+            let expects_resync =
+                placement.is_some_and(|wanted| !wanted.holders.iter().all(is_ready));
+            self.trim.step(&client.store, id, expects_resync);
         }
 
         let is_withdrawn =
@@ -218,7 +233,7 @@ impl Local {
         if let Some(size) = growth.filter(|_| report.is_mounted && mounts::can_grow_online()) {
             self.start(client, id, Operation::GrowOnline(size));
         } else if is_withdrawn && !is_up && !facts.users.is_empty() {
-            kill(agent, &facts.users);
+            self.tasks.kill(agent);
         } else if is_idle && !is_unmounted {
             self.start(client, id, Operation::Unmount);
         } else if let Some(node) = successor {
@@ -247,37 +262,20 @@ impl Local {
         };
         let usage = Usage::of(Space::under(agent.runtime.directory()));
         let is_too_full = self.full_disk.blocks_tasks(role, usage, &facts.health);
-        self.note_faults(placement, &report, self.failure.is_none() && !is_too_full);
+        let is_working = self.failure.is_none() && !is_too_full;
+        let current = report.in_sync.intersection(&report.connected).count();
+        let delay = |node: &NodeId| {
+            let delay = Duration::from_secs(replication.rebuild_after_s.into());
+            // Writes must not wait as long for a copy that they need.
+            match (facts.replicas.contains(node), current >= replication.min_copies.into()) {
+                (true, true) => delay,
+                (true, false) => delay.min(faults::REPLACE_AFTER),
+                (false, _) => faults::REPLACE_AFTER,
+            }
+        };
+        self.faults.update(placement, &report, is_working, delay);
         let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
         has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
-    }
-
-    fn note_faults(
-        &mut self,
-        placement: Option<&MirrorPlacement>,
-        report: &MirrorCopy,
-        is_working: bool,
-    ) {
-        let works = |node: &NodeId| match report.primary == Some(*node) {
-            true => is_working,
-            false => report.connected.contains(node) || report.syncing.contains_key(node),
-        };
-        let now = Instant::now();
-        for node in placement.into_iter().flat_map(|wanted| wanted.holders.union(&wanted.voters)) {
-            self.faults.entry(*node).or_insert((now, now)).1 = now;
-        }
-        // A node whose copy failed may still vote, and that does not clear it.
-        let has_recovered = |node: &NodeId, first: Instant, last: Instant| {
-            works(node)
-                && (report.holders.contains(node)
-                    || last < first + REBUILD_AFTER
-                    || first.elapsed() > AVOIDED_FOR)
-        };
-        self.faults.retain(|node, (first, last)| {
-            placement.is_some()
-                && last.elapsed() < AVOIDED_FOR
-                && !has_recovered(node, *first, *last)
-        });
     }
 
     fn problem(
@@ -317,7 +315,10 @@ impl Local {
             .or(self.not_grown.as_ref().map(|(_, error)| error));
         own.cloned().or_else(|| {
             let wanted = facts.placement.as_ref()?;
-            let node = wanted.holders.iter().chain(&wanted.voters).find(|node| self.faults.get(node).is_some_and(|(first, _)| first.elapsed() > RETRY_AFTER) && !report.connected.contains(node))?;
+            if wanted.holders.len() < facts.mirror.replication.copies.into() {
+                return Some("no other node can take a copy; add one with enough disk space that is neither drained nor a witness".to_owned());
+            }
+            let node = wanted.holders.iter().chain(&wanted.voters).find(|node| self.faults.age(node) > RETRY_AFTER && !report.connected.contains(node))?;
             let (name, port) = facts.nodes.get(node)?;
             Some(match status.links.get(node).and_then(|link| link.error.as_ref()).filter(|_| replies(status, node)) {
                 Some(error) => format!("{name}: {error}"),
@@ -337,15 +338,6 @@ fn can_mount(facts: &Facts, report: &MirrorCopy, is_overdue: bool) -> bool {
         (report.in_sync.intersection(&report.connected).count(), facts.mirror.replication);
     let expected = if report.term == 0 { wanted.copies.into() } else { report.in_sync.len() };
     current >= wanted.min_copies.into() && (current >= expected || is_overdue)
-}
-
-/// They could go on serving stale data from their memory.
-fn kill(agent: &Agent, users: &[AllocationId]) {
-    let runtime = agent.runtime.clone();
-    for (task, ..) in naming::running_parts(&runtime, users) {
-        let runtime = runtime.clone();
-        agent.tasks.spawn(async move { runtime.stop(&task, Duration::ZERO).await });
-    }
 }
 
 fn report(me: NodeId, facts: &Facts, status: &VolumeStatus) -> MirrorCopy {
@@ -373,6 +365,7 @@ fn report(me: NodeId, facts: &Facts, status: &VolumeStatus) -> MirrorCopy {
         holders: record.holders.clone(),
         voters: record.voters.keys().copied().collect(),
         is_diverged: status.is_diverged,
+        damage: status.damage,
         connected: peers.copied().filter(|_| record.primary == me).collect(),
         // Each step is a write to the journal.
         syncing: status

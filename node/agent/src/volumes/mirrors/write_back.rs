@@ -20,8 +20,7 @@ pub(super) struct WriteBack {
 }
 
 impl WriteBack {
-    pub(super) fn step(&mut self, store: &Store, id: u64, mut tasks: Vec<TaskId>) {
-        tasks.sort();
+    pub(super) fn step(&mut self, store: &Store, id: u64, tasks: Vec<TaskId>) {
         if tasks != self.tasks {
             (self.tasks, self.changed) = (tasks, Some(Instant::now()));
         }

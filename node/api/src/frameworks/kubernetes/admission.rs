@@ -309,7 +309,7 @@ pub fn claim_replication(spec: &Value) -> Result<Option<ReplicationRequest>, Bad
         .and_then(quantity::parse)
         .or(storage.as_f64())
         .map(|bytes| SIZE_MIN.max(bytes as u64));
-    let request = ReplicationRequest { copies: Some(2), min_copies: None, size };
+    let request = ReplicationRequest { copies: Some(2), size, ..Default::default() };
     request.over(None).map(|_| Some(request)).map_err(|bad| {
         Bad::Invalid(format!("spec.resources.requests.storage: {}", bad.why.join("; ")))
     })

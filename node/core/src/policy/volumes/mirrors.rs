@@ -2,9 +2,10 @@
 //!
 //! Volumes that are used together follow the one with the lowest id.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::ClaimState;
+use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy};
 use gossip_core::rendezvous;
@@ -14,10 +15,12 @@ use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 
 use super::copies::{self, Volume};
 use crate::cluster::Cluster;
-use crate::policy::{feasibility, job_status};
+use crate::policy::{eligibility, feasibility, job_status, placer};
 use crate::view::View;
 
 const VOTERS: usize = 3;
+/// A new copy leaves this much of its disk free.
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// What the primary should bring about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +40,14 @@ pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<Stri
             "volume {name} has no copy; stop its jobs, then run `starling volume rm --force {name}` and `starling backup restore --volume {name}`"
         ));
     };
-    let primary = leading.copy.mirror.as_ref()?.primary.unwrap_or(leading.holder);
+    let report = leading.copy.mirror.as_ref()?;
+    let primary = report.primary.unwrap_or(leading.holder);
     let cause = match &leading.copy.error {
         _ if cluster.is_lost(&primary) || cluster.state().is_out(&primary) => format!(
             "is unreachable or removed; if no other copy takes over, see `starling volume promote {name}`"
+        ),
+        _ if report.is_held => format!(
+            "has paused it until the volume's other nodes reply; if they are gone, see `starling volume promote {name}`"
         ),
         _ if leading.copy.is_usable() => return None,
         Some(error) => format!("has not mounted it: {error}"),
@@ -65,6 +72,35 @@ pub(crate) fn primary(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
     cluster.state().mirrors().next()?;
     let (_, spec) = cluster.state().spec_of(&slot.job)?;
     Some(Volume::of_slot(cluster, spec, slot).iter().find_map(Volume::leading)?.holder)
+}
+
+/// Whether another node has mounted a replicated volume of this claim. Its task can then do no
+/// work, and its node may be unable to record that. Jobs that must not run twice still wait.
+pub(crate) fn is_fenced(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool {
+    let (state, job) = (cluster.state(), &claim.slot.job);
+    if *node == cluster.me() || state.mirrors().next().is_none() {
+        return false;
+    }
+    let has_moved = |spec| {
+        let volumes = Volume::of_slot(cluster, spec, &claim.slot);
+        let mut leading = volumes.iter().filter_map(Volume::leading);
+        leading.any(|held| held.holder != *node && held.copy.is_usable())
+    };
+    state.spec(&claim.generation.spec).is_some_and(has_moved)
+        && !placer::waits_for_lost(cluster, job)
+        && !job_status::is_leased(cluster, job)
+}
+
+fn free_disk(cluster: &Cluster, node: &NodeId) -> Option<u64> {
+    Some(cluster.advert_of(node)?.details.as_ref()?.disk.as_ref()?.free)
+}
+
+/// Whether a node that has no copy of the volume may get one.
+fn accepts_copy(cluster: &Cluster, node: &NodeId, mirror: &Mirror) -> bool {
+    let card = cluster.state().node(node).filter(|_| !cluster.is_lost(node));
+    let needed = gossip_core::mirror::disk_bytes(mirror.replication.size) + RESERVE_BYTES;
+    card.is_some_and(|card| card.mirror_port.is_some() && !card.witness && card.emptied.is_none())
+        && free_disk(cluster, node).is_none_or(|free| free >= needed)
 }
 
 type User<'a> = (JobId, &'a JobSpec, &'a GroupSpec);
@@ -131,7 +167,7 @@ impl<'a> Companions<'a> {
     }
 
     /// Why the jobs could not run there.
-    pub(crate) fn obstacle(&self, node: &NodeId) -> Option<String> {
+    pub(crate) fn obstacle(&self, view: View<'_>, node: &NodeId) -> Option<String> {
         if let Some((name, _)) = self.plain.iter().find(|(_, home)| home != node) {
             return Some(format!(
                 "it is used together with volume {name}, which is not replicated"
@@ -152,14 +188,10 @@ impl<'a> Companions<'a> {
             ));
         }
         let card = self.cluster.state().node(node)?;
-        let fits = |group: &GroupSpec| {
-            group.may_be_on(node, card)
-                && card.capacity.fits(&group.ask())
-                && (card.trusts_jobs || group.needs_trust(node).is_none())
-        };
+        let fits = |group| eligibility::appears_eligible(view, node, group);
         let (_, spec, _) = self.users.iter().find(|(.., group)| !fits(group))?;
         Some(format!(
-            "{} cannot run on {}, because of its constraints or resources, or a path, device or address of its host",
+            "{} cannot run on {}, because of its architecture, constraints or resources, or a path, device or address of its host",
             spec.reference(),
             card.name
         ))
@@ -185,13 +217,45 @@ impl<'a> Companions<'a> {
         free.fits(&needed)
     }
 
-    /// A job that stays with its lost node although the volume fails over.
-    pub(crate) fn waiting_job(&self) -> Option<String> {
-        let (_, spec, _) = self.users.iter().find(|(_, spec, _)| spec.on_loss == OnLoss::Wait)?;
-        Some(format!(
-            "{} waits for a lost node; give it another --on-loss or restart policy",
-            spec.reference()
-        ))
+    /// Why the jobs would not move if the primary were lost now, and one of `replicas` took over.
+    pub(crate) fn failover_obstacle(
+        &self,
+        view: View<'_>,
+        primary: NodeId,
+        replicas: &[&NodeId],
+    ) -> Option<String> {
+        if let Some(obstacle) = replicas.iter().map(|node| self.obstacle(view, node)).min()? {
+            return Some(obstacle);
+        }
+        let mut specs = self.users.iter().map(|(_, spec, _)| spec);
+        if let Some(spec) = specs.find(|spec| spec.on_loss == OnLoss::Wait) {
+            return Some(format!(
+                "{} waits for a lost node; give it another --on-loss or restart policy",
+                spec.reference()
+            ));
+        }
+        let is_in_sync = |mirror: &'a Mirror, node: &NodeId| {
+            self.report(mirror).is_some_and(|report| report.in_sync.contains(node))
+        };
+        let mut others = self.cluster.alive();
+        others.remove(&primary);
+        let is_alone = |mirror: &&&'a Mirror| !others.iter().any(|node| is_in_sync(mirror, node));
+        if let Some(mirror) = self.mirrors.iter().find(is_alone) {
+            return Some(format!("volume {} has no replica in sync", mirror.name));
+        }
+        // A new primary that cannot run the jobs passes the volumes on.
+        let takes_over = |node: &NodeId| {
+            let gets =
+                |mirror| is_in_sync(mirror, node) || accepts_copy(self.cluster, node, mirror);
+            self.mirrors.iter().copied().all(gets)
+                && !self.cluster.declines(node)
+                && self.obstacle(view, node).is_none()
+                && self.fit(view, node)
+        };
+        (!self.users.is_empty() && !others.iter().any(takes_over)).then(|| {
+            "no other node accepts work and has the capacity; uncordon one, or free capacity there"
+                .to_owned()
+        })
     }
 
     fn report(&self, mirror: &'a Mirror) -> Option<&'a MirrorCopy> {
@@ -245,6 +309,7 @@ pub(crate) fn placement(
         .filter(|node| !state.is_out(node))
         .collect();
     let drain = |node: &NodeId| state.node(node).and_then(|card| card.emptied);
+    let is_witness = |node: &NodeId| state.node(node).is_some_and(|card| card.witness);
     let has_diverged = |node: &NodeId| {
         state
             .node(node)
@@ -256,19 +321,21 @@ pub(crate) fn placement(
     };
 
     let mut candidates = Vec::from_iter(pool.iter().copied().filter(|node| {
-        !has_diverged(node) && (own.holders.contains(node) || !cluster.is_lost(node))
+        !has_diverged(node) && (own.holders.contains(node) || accepts_copy(cluster, node, mirror))
     }));
     candidates.sort_by_cached_key(|node| {
         let is_leaving = drain(node).is_some_and(|drain| drain.moves_volumes || drain.leaves_files);
         let is_apart = leader.is_some_and(|leader| !leader.holders.contains(node));
         (
             failing.contains(node),
-            is_leaving,
-            companions.obstacle(node).is_some(),
+            is_leaving || is_witness(node),
+            companions.obstacle(view, node).is_some(),
             is_apart,
             !own.in_sync.contains(node),
             !own.holders.contains(node),
-            !companions.fit(view, node),
+            !companions.fit(view, node) || cluster.declines(node),
+            // The order of the holders must not change with their disks' usage.
+            Reverse(free_disk(cluster, node).filter(|_| !own.holders.contains(node))),
             rank(node),
         )
     });
@@ -290,7 +357,8 @@ pub(crate) fn placement(
     let is_suitable = |node: &NodeId| {
         is_reachable(node)
             && (drain(node).is_none() || (*node == me && is_held_by_budget()))
-            && companions.obstacle(node).is_none()
+            && !is_witness(node)
+            && companions.obstacle(view, node).is_none()
             && (!cluster.declines(node) || (*node == me && is_content))
     };
     let has_all = |node: &NodeId| {
@@ -321,6 +389,7 @@ pub(crate) fn placement(
             !holders.contains(node),
             failing.contains(node),
             !own.voters.contains(node),
+            !is_witness(node),
             rank(node),
         )
     });

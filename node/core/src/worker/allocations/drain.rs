@@ -201,7 +201,7 @@ fn replicas<'a>(
     cluster: &'a Cluster,
     slot: &SlotId,
 ) -> impl Iterator<Item = (&'a NodeId, &'a Claim)> {
-    cluster.state().claims(slot).filter(|(node, _)| !cluster.is_lost(node))
+    cluster.state().claims(slot).filter(|(node, claim)| !cluster.is_claim_lost(node, claim))
 }
 
 /// Whether a slot has only replicas that wait for their replacement.

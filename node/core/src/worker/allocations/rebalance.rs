@@ -92,8 +92,11 @@ impl Allocations {
         let (mut held, (newest, _)) = (Held::new(), view.cluster.state().spec_of(job)?);
         for index in group.indices() {
             let slot = SlotId { job: *job, group: group.name.clone(), index };
-            let mut claims =
-                view.cluster.state().claims(&slot).filter(|(node, _)| !view.cluster.is_lost(node));
+            let mut claims = view
+                .cluster
+                .state()
+                .claims(&slot)
+                .filter(|(node, claim)| !view.cluster.is_claim_lost(node, claim));
             let (node, claim) = claims.next().filter(|_| claims.next().is_none())?;
             let is_new =
                 does_the_same(view.cluster.state(), &group.name, &claim.generation, &newest);

@@ -310,7 +310,10 @@ fn has_come(now: Now, job: JobId, due: Option<Moment>, out: &mut Outbox) -> bool
 
 pub(super) fn better_claim(cluster: &Cluster, it: &Allocation) -> Option<ClaimRank> {
     let own = it.claim.rank(cluster.me());
-    let claims = cluster.state().claims(&it.id.slot).filter(|(node, _)| !cluster.is_lost(node));
+    let claims = cluster
+        .state()
+        .claims(&it.id.slot)
+        .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
     let claims =
         claims.filter(|(node, claim)| **node != cluster.me() || claim.rank(cluster.me()) > own);
     // What its node lost has nothing that would be worth keeping, but for its files.

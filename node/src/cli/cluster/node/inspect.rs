@@ -69,6 +69,9 @@ fn text(detail: &NodeDetail) -> String {
     let limits = if view.enforces_limits { "enforced" } else { "not enforced" };
     line("limits", limits.to_owned());
     line("trusts", if detail.trusts_jobs { "its jobs" } else { "no privileged jobs" }.to_owned());
+    if detail.witness {
+        line("witness", "votes for replicated volumes, and keeps no copies".to_owned());
+    }
     if view.cordoned {
         line("takes", "no new tasks (cordoned)".to_owned());
     }

@@ -1,13 +1,10 @@
 //! Serves the primary's copy, or a snapshot of it, as one FUSE file, on which the agent puts a loop device.
-//!
-//! Invariant: an export that has failed once fails for good. Its file system has lost a write.
 
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
@@ -15,100 +12,21 @@ use fuser::{
     KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite,
     Request, Session, SessionACL, WriteFlags,
 };
+use rustix::fs::FallocateFlags;
 use rustix::mount::MountFlags;
 
-use crate::snapshot::Snapshot;
-use crate::source::Source;
-use crate::volume::Volume;
+use super::system::block_on;
+use crate::Blocks;
 
-/// Reads go on while a flush waits.
-const THREADS: usize = 3;
+/// The loop device has this many reads and writes in flight, and one flush.
+const BACKGROUND_MAX: u16 = 3;
+/// One stays free while I/O is held, because every `mount` asks each loop device's file for its status.
+const THREADS: usize = BACKGROUND_MAX as usize + 2;
 const WRITE_BYTES_MAX: u32 = 512 << 10;
 
-/// What a FUSE file stands for.
-pub(crate) trait Blocks: Send + Sync + 'static {
-    fn size(&self) -> u64;
-    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    fn flush(&self) -> io::Result<()>;
-    /// Makes every later operation fail.
-    fn fail(&self, cause: &io::Error);
-}
+struct Device<B>(B);
 
-struct Export {
-    volume: Arc<Volume>,
-    source: Arc<Source>,
-    number: u64,
-}
-
-impl Export {
-    fn check(&self) -> io::Result<()> {
-        self.volume.check_export(self.number)
-    }
-}
-
-impl Drop for Export {
-    fn drop(&mut self) {
-        self.volume.end_export(self.number);
-    }
-}
-
-impl Blocks for Export {
-    fn size(&self) -> u64 {
-        self.source.image().size()
-    }
-
-    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.volume.check(self.source.image().read(offset, buffer))?;
-        self.check()
-    }
-
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.volume.note_write();
-        self.volume.check(self.source.write(offset, bytes, || self.check()))
-    }
-
-    fn flush(&self) -> io::Result<()> {
-        self.check()?;
-        self.volume.await_flush(self.number, self.volume.begin_flush(&self.source)?)
-    }
-
-    fn fail(&self, _: &io::Error) {
-        self.volume.end_export(self.number);
-    }
-}
-
-impl Blocks for Snapshot {
-    fn size(&self) -> u64 {
-        self.size()
-    }
-
-    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.read(offset, buffer)
-    }
-
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write(offset, bytes)
-    }
-
-    /// A snapshot does not outlive the daemon.
-    fn flush(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn fail(&self, cause: &io::Error) {
-        self.fail(cause);
-    }
-}
-
-struct Device(Arc<dyn Blocks>);
-
-pub(crate) fn export(volume: &Arc<Volume>, path: &Path) -> io::Result<()> {
-    let (source, number) = volume.begin_export()?;
-    serve(Arc::new(Export { volume: Arc::clone(volume), source, number }), path)
-}
-
-pub(crate) fn serve(blocks: Arc<dyn Blocks>, path: &Path) -> io::Result<()> {
+pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
     File::create_new(path)?;
     let options = CString::new(format!(
@@ -131,16 +49,10 @@ pub(crate) fn serve(blocks: Arc<dyn Blocks>, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Device {
-    fn fail(&self, cause: &io::Error) -> Errno {
-        self.0.fail(cause);
-        Errno::EIO
-    }
-}
-
-impl Filesystem for Device {
+impl<B: Blocks> Filesystem for Device<B> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _unsupported = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        config.set_max_background(BACKGROUND_MAX).map_err(crate::frames::invalid)?;
         config.set_max_write(WRITE_BYTES_MAX).map(drop).map_err(crate::frames::invalid)
     }
 
@@ -183,10 +95,10 @@ impl Filesystem for Device {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let mut bytes = vec![0; self.0.size().saturating_sub(offset).min(size.into()) as usize];
-        match self.0.read(offset, &mut bytes) {
-            Ok(()) => reply.data(&bytes),
-            Err(error) => reply.error(self.fail(&error)),
+        let length = self.0.size().saturating_sub(offset).min(size.into()) as usize;
+        match block_on(self.0.read(offset, length)) {
+            Ok(bytes) => reply.data(&bytes),
+            Err(_) => reply.error(Errno::EIO),
         }
     }
 
@@ -202,16 +114,40 @@ impl Filesystem for Device {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.0.write(offset, bytes) {
+        match block_on(self.0.write(offset, bytes)) {
             Ok(()) => reply.written(bytes.len().try_into().unwrap_or(0)),
-            Err(error) => reply.error(self.fail(&error)),
+            Err(_) => reply.error(Errno::EIO),
         }
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        match self.0.flush() {
+        match block_on(self.0.flush()) {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(self.fail(&error)),
+            Err(_) => reply.error(Errno::EIO),
+        }
+    }
+
+    /// The loop device turns discards and writes of zeros into this.
+    fn fallocate(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        if mode.cast_unsigned() & zeroing.bits() == 0 {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
+        match block_on(self.0.discard(offset, length)) {
+            Ok(()) => reply.ok(),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                reply.error(Errno::EOPNOTSUPP)
+            }
+            Err(_) => reply.error(Errno::EIO),
         }
     }
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::sign::x25519_public_key;
+use mirror_core::Millis;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
 use crate::Config;
 use crate::frames::invalid;
+use crate::host::{self, Socket as _};
 
 const PATTERN: &str = "Noise_IK_25519_ChaChaPoly_SHA256";
 const PROTOCOL: &[u8] = b"starling mirror 1\0";
@@ -31,10 +33,23 @@ pub(crate) struct Channel {
 #[derive(Clone, Debug)]
 pub(crate) struct Socket(pub(crate) Arc<TcpStream>);
 
-impl Socket {
-    /// Wakes every thread that waits for it.
-    pub(crate) fn close(&self) {
+impl host::Socket for Socket {
+    fn close(&self) {
         let _already_closed = self.0.shutdown(Shutdown::Both);
+    }
+
+    fn set_read_timeout(&self, time: Millis) -> io::Result<()> {
+        self.0.set_read_timeout(Some(Duration::from_millis(time)))
+    }
+
+    fn set_delivery_timeout(&self, time: Millis) -> io::Result<()> {
+        Ok(rustix::net::sockopt::set_tcp_user_timeout(&*self.0, time.try_into().map_err(invalid)?)?)
+    }
+}
+
+impl From<Channel> for host::Channel {
+    fn from(Channel { socket, input, output }: Channel) -> Self {
+        Self { socket: Arc::new(socket), input: Box::new(input), output: Box::new(output) }
     }
 }
 

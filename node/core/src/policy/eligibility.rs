@@ -1,0 +1,81 @@
+//! Whether a node can run a group at all, whatever is free on it.
+//!
+//! A node's own bids, and every other node's placement of tasks and volumes, use this one test.
+
+use std::cell::LazyCell;
+
+use gossip_core::constraint::Place;
+use gossip_core::container::architecture_of;
+use gossip_core::id::NodeId;
+use gossip_core::spec::{GroupSpec, TaskSpec};
+
+use crate::view::View;
+
+pub(crate) struct Candidate<'a> {
+    pub(crate) place: &'a Place,
+    /// As in `x86_64`.
+    pub(crate) architecture: &'a str,
+    pub(crate) trusts_jobs: bool,
+}
+
+impl Candidate<'_> {
+    /// `emulates` takes the OCI name of an architecture.
+    pub(crate) fn obstacle(
+        &self,
+        group: &GroupSpec,
+        emulates: impl Fn(&str) -> bool,
+    ) -> Option<String> {
+        let Self { place, architecture, trusts_jobs } = *self;
+        let native = architecture_of(architecture).unwrap_or(architecture);
+        let affinity = || {
+            let is_allowed = group.pod()?.affinity.allows(&place.name, &place.labels, Some(native));
+            (!is_allowed).then(|| "its node affinity excludes this node".to_owned())
+        };
+        let platform = || {
+            let images = group.tasks.iter().filter_map(|task| task.run.image());
+            images.filter(|image| !image.runs_on(native)).find_map(|image| {
+                let ((needed, _), pins) = image.pin_for(native).zip(image.current_pins())?;
+                let (name, platforms) = (&image.name, pins.platforms());
+                let reason = format!("this node is linux/{native}, and {name} is for {platforms}");
+                (!emulates(needed)).then_some(reason)
+            })
+        };
+        let trust = || {
+            let request = group.needs_trust(&place.id).filter(|_| !trusts_jobs)?;
+            Some(format!("{request}, and this node has no --trust-jobs"))
+        };
+        let mut constraints = group.constraints.iter();
+        let constraint = constraints.find_map(|rule| rule.against_on(place, architecture));
+        constraint.or_else(affinity).or_else(platform).or_else(trust)
+    }
+}
+
+/// Whether the node could run the group if it accepted work and ran nothing else.
+pub(crate) fn is_eligible(view: View<'_>, node: &NodeId, group: &GroupSpec) -> bool {
+    appears_eligible(view, node, group)
+        && (*node != view.cluster.me() || view.bidding.bidder().unfit(group).is_none())
+}
+
+/// The same without the kernel features that only this node knows it lacks. Two nodes that each
+/// saw just their own lack would pass a volume back and forth.
+pub(crate) fn appears_eligible(view: View<'_>, node: &NodeId, group: &GroupSpec) -> bool {
+    let Some(card) = view.cluster.state().node(node) else { return false };
+    let pools = LazyCell::new(|| card.offered());
+    let has = |(name, amount)| pools.get(&name).is_some_and(|pool| pool.size() >= amount);
+    if !card.capacity.fits(&group.ask()) || !group.tasks.iter().flat_map(TaskSpec::takes).all(has) {
+        return false;
+    }
+    if *node == view.cluster.me() {
+        return view.bidding.bidder().obstacle(group).is_none();
+    }
+    let details = view.cluster.advert_of(node).and_then(|advert| advert.details.as_deref());
+    let Some((_, architecture)) = details.and_then(|own| own.platform.as_ref()?.split_once('/'))
+    else {
+        // Until its first advert, any architecture is possible.
+        return group.may_be_on(node, card)
+            && (card.trusts_jobs || group.needs_trust(node).is_none());
+    };
+    let place = Place { id: *node, name: card.name.clone(), labels: card.labels.clone() };
+    let candidate = Candidate { place: &place, architecture, trusts_jobs: card.trusts_jobs };
+    candidate.obstacle(group, |_| false).is_none()
+}

@@ -1,0 +1,181 @@
+//! The primary's copy, or a snapshot of it, as a block device.
+//!
+//! Without a lease, an export's requests wait. It fails for good once the volume has another primary or
+//! is closed, because its file system has then lost a write. A damaged block fails only its own reads.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::Volume;
+use crate::source::{Source, repair};
+use crate::storage::blocks::{BLOCK, BLOCK_BYTES, Block, REGION_BLOCKS, covering, split};
+use crate::storage::copy::beyond_end;
+use crate::storage::snapshot::{Snapshot, damaged_block};
+
+pub trait Blocks: Send + Sync + 'static {
+    fn size(&self) -> u64;
+    fn read(&self, offset: u64, length: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
+    fn write(&self, offset: u64, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
+    /// The range reads as zeros afterwards. It may be `Unsupported`.
+    fn discard(&self, offset: u64, length: u64) -> impl Future<Output = io::Result<()>> + Send;
+    fn flush(&self) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+fn is_aligned(offset: u64, length: u64) -> bool {
+    offset.is_multiple_of(BLOCK) && length.is_multiple_of(BLOCK)
+}
+
+/// Cuts a request's bytes out of the blocks that cover it.
+fn trim(mut bytes: Vec<u8>, offset: u64, length: usize) -> Vec<u8> {
+    bytes.drain(..bytes.len().min((offset % BLOCK) as usize));
+    bytes.truncate(length);
+    bytes
+}
+
+pub struct Export {
+    source: Arc<Source>,
+    number: u64,
+}
+
+impl std::fmt::Debug for Export {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Export").field(self.source.volume()).finish()
+    }
+}
+
+impl Export {
+    /// Ends any earlier export.
+    pub fn begin(volume: Arc<Volume>) -> io::Result<Self> {
+        volume.begin_export().map(|(source, number)| Self { source, number })
+    }
+
+    async fn await_lease(&self) -> io::Result<()> {
+        self.source.volume().await_export(self.number, None).await
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.source.volume().end_export(self.number);
+    }
+}
+
+impl Blocks for Export {
+    fn size(&self) -> u64 {
+        self.source.volume().summary().size
+    }
+
+    /// A block that is wrong in every reachable copy is returned as a plain disk would return it.
+    async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.await_lease().await?;
+        let blocks = repair::read(&self.source, covering(offset, length)).await?;
+        self.await_lease().await?;
+        match blocks.iter().find(|block| block.is_lost() && !block.is_intact()) {
+            Some(block) => Err(damaged_block(block.number)),
+            None => {
+                Ok(trim(Vec::from_iter(blocks.iter().map(Block::content)).concat(), offset, length))
+            }
+        }
+    }
+
+    async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.await_lease().await?;
+        if !is_aligned(offset, bytes.len() as u64) {
+            // The rest of a block gets a new checksum too, so it must be right.
+            repair::read(&self.source, covering(offset, bytes.len())).await?;
+        }
+        self.source.write(self.number, offset, bytes).await
+    }
+
+    async fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
+        if !is_aligned(offset, length) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let end = offset.saturating_add(length).min(self.size());
+        for part in split(offset / BLOCK..end / BLOCK, REGION_BLOCKS) {
+            self.await_lease().await?;
+            self.source.discard(self.number, part).await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&self) -> io::Result<()> {
+        self.await_lease().await?;
+        let flush = self.source.begin_flush().await?;
+        self.source.volume().await_export(self.number, Some(flush.number)).await?;
+        self.source.acknowledge(flush);
+        Ok(())
+    }
+}
+
+/// It never returns a wrong block. Writes change only the snapshot: mounting it replays its journal.
+pub struct SnapshotExport {
+    volume: Arc<Volume>,
+    snapshot: Arc<Snapshot>,
+}
+
+impl std::fmt::Debug for SnapshotExport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("SnapshotExport").field(&self.volume).finish()
+    }
+}
+
+impl SnapshotExport {
+    /// Ends any earlier snapshot.
+    pub async fn begin(volume: Arc<Volume>) -> io::Result<Self> {
+        Ok(Self { snapshot: volume.begin_snapshot().await?, volume })
+    }
+
+    async fn whole_blocks(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let numbers = covering(offset, length);
+        if numbers.end > self.size() / BLOCK {
+            return Err(beyond_end());
+        }
+        let blocks = match self.volume.source() {
+            Some(source) => repair::read(&source, numbers).await?,
+            None => self.volume.read_copy().await?.read(numbers).await,
+        };
+        self.snapshot.restore(&blocks).await
+    }
+
+    async fn overwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut whole = self.whole_blocks(offset, bytes.len()).await?;
+        whole[(offset % BLOCK) as usize..][..bytes.len()].copy_from_slice(bytes);
+        let _no_writer = self.volume.read_copy().await?;
+        for (number, content) in (offset / BLOCK..).zip(whole.chunks(BLOCK_BYTES)) {
+            self.snapshot.save(number, content, true).await?;
+        }
+        Ok(())
+    }
+
+    /// A file system that has had an error can hide files from the backup.
+    async fn or_fail<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        if let Err(error) = &result {
+            self.snapshot.fail(&error.to_string()).await;
+        }
+        result
+    }
+}
+
+impl Blocks for SnapshotExport {
+    fn size(&self) -> u64 {
+        self.snapshot.size
+    }
+
+    async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        Ok(trim(self.or_fail(self.whole_blocks(offset, length).await).await?, offset, length))
+    }
+
+    async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.or_fail(self.overwrite(offset, bytes).await).await
+    }
+
+    async fn discard(&self, _: u64, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// A snapshot does not outlive the daemon.
+    async fn flush(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,16 @@
+//! A copy on its disk: the image, a checksum for each block, and the log that keeps the two in step.
+
+pub(crate) mod blocks;
+pub(crate) mod conflicts;
+pub(crate) mod copy;
+pub(crate) mod disk;
+mod image;
+pub(crate) mod intent;
+mod layers;
+mod migration;
+pub(crate) mod snapshot;
+pub(crate) mod state_file;
+pub(crate) mod superblock;
+mod table;
+
+pub(crate) const IMAGE: &str = "image";
