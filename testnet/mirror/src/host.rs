@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mirror_core::{Machine, Millis, Stored, Term};
+use mirror_core::{Input, Machine, Millis, Position, Stored, Term};
 
 pub(crate) type Id = usize;
 
@@ -27,7 +27,10 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn boot(me: Id, now: Millis, nonce: u64, saved: Stored<Id>, disk: Writes) -> Self {
-        let machine = Machine::start(me, now, nonce, saved.clone());
+        let mut machine = Machine::start(me, now, nonce, saved.clone());
+        // These disks lose no synced write, so no copy needs to be ahead of another.
+        let position = Position { origin: 1, ..Position::default() };
+        machine.handle(now, Input::Position(position), &mut Vec::new());
         Self {
             now,
             machine,

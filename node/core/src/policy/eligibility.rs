@@ -79,3 +79,23 @@ pub(crate) fn appears_eligible(view: View<'_>, node: &NodeId, group: &GroupSpec)
     let candidate = Candidate { place: &place, architecture, trusts_jobs: card.trusts_jobs };
     candidate.obstacle(group, |_| false).is_none()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_constraint_is_checked_against_the_candidates_architecture() {
+        let mut group = crate::core::tests::spec(100).groups.remove(0);
+        group
+            .constraints
+            .extend("node.platform.arch==arm64".parse::<gossip_core::constraint::Constraint>());
+        let place =
+            Place { id: NodeId::new([1; 32]), name: "h1".into(), labels: Default::default() };
+        let fits = |architecture| {
+            let candidate = Candidate { place: &place, architecture, trusts_jobs: false };
+            candidate.obstacle(&group, |_| false).is_none()
+        };
+        assert_eq!(["aarch64", "x86_64"].map(fits), [true, false]);
+    }
+}

@@ -17,6 +17,10 @@ pub const PING_EVERY: Millis = 1_000;
 /// A peer that was heard this recently can get a copy or a vote.
 const RECENT: Millis = 3_000;
 const RETRY_AFTER: Millis = 500;
+/// How long a new primary waits to hear whether an in-sync replica is ahead of it. One that has lost
+/// its position has lost its checksums too, so any replica is the better copy.
+const WAIT_POSITIONS: Millis = 3_000;
+const WAIT_WITHOUT_POSITION: Millis = 30_000;
 
 /// What a node keeps on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -329,7 +333,9 @@ impl<N: Node> Machine<N> {
         }
         let peers = self.recent_peers(now);
         let (Some(tenure), Some(record)) = (&mut self.tenure, &self.stored.record) else { return };
-        tenure.try_open(now, record, &peers, || {
+        let is_lost = self.position.origin == 0 && self.stored.lineage != Lineage::default();
+        let patience = if is_lost { WAIT_WITHOUT_POSITION } else { WAIT_POSITIONS };
+        tenure.try_open(now, record, &peers, patience, || {
             self.is_dirty = true;
             let name = self.nonce ^ (record.version.1 << 1) ^ (u64::from(record.version.0.0) << 32);
             self.stored.lineage.extend(self.position, name)

@@ -14,8 +14,6 @@ use crate::{Incarnation, LEASE, Millis, Node, Peer, Position, Record};
 const WAIT_DISCONNECTED: Millis = 1_000;
 const WAIT_COMPARING: Millis = 3_000;
 const WAIT_SLOW: Millis = 15_000;
-/// How long a new primary waits to hear whether an in-sync replica is ahead of it.
-const WAIT_POSITIONS: Millis = 3_000;
 
 /// Where the copies and votes should be. The primary approaches it in safe steps.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -115,12 +113,13 @@ impl<N: Node> Tenure<N> {
         })
     }
 
-    /// Calls `begin_run` if it may now begin to serve.
+    /// Calls `begin_run` if it may now begin to serve. It waits `patience` for absent replicas.
     pub(crate) fn try_open(
         &mut self,
         now: Millis,
         record: &Record<N>,
         peers: &BTreeMap<N, Peer>,
+        patience: Millis,
         begin_run: impl FnOnce() -> Position,
     ) {
         if self.is_settled
@@ -129,9 +128,7 @@ impl<N: Node> Tenure<N> {
             && let Phase::Opening(since, heard) = &mut self.phase
         {
             let is_known = |node: &N| *node == record.primary || heard.contains_key(node);
-            if record.in_sync.keys().all(is_known)
-                || now >= *since.get_or_insert(now) + WAIT_POSITIONS
-            {
+            if record.in_sync.keys().all(is_known) || now >= *since.get_or_insert(now) + patience {
                 self.phase = Phase::Open(begin_run());
             }
         }

@@ -228,6 +228,10 @@ impl LocalCopy {
         Ok(())
     }
 
+    pub(crate) async fn refresh(&mut self) -> io::Result<()> {
+        self.layers.base.refresh().await
+    }
+
     pub(crate) async fn check_page(&mut self, region: u64) {
         self.counts.found += u64::from(!self.layers.base.table.validate(region).await);
     }

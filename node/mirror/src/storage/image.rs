@@ -299,6 +299,12 @@ impl Image {
         self.log.restart(Record::new(self.last_written, self.position, Vec::new())).await
     }
 
+    /// Writes again what is read only when the image is opened.
+    pub(super) async fn refresh(&self) -> io::Result<()> {
+        self.table.rewrite_digests().await?;
+        self.log.rewrite().await
+    }
+
     /// A failure leaves the image usable.
     pub(super) async fn reserve(&self, size: u64) -> io::Result<()> {
         self.table.reserve(size / REGION_BYTES).await?;

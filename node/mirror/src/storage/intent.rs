@@ -200,6 +200,12 @@ impl IntentLog {
         self.file.sync().await
     }
 
+    /// Damage would otherwise stay hidden until the next start, and then cost all checksums.
+    pub(super) async fn rewrite(&self) -> io::Result<()> {
+        self.file.run(|file| file.write_through(0, &self.bytes)).await?;
+        self.file.sync().await
+    }
+
     fn push(&mut self, record: Record) {
         let record = Record { generation: self.generation, synced: self.synced as u64, ..record };
         self.bytes[self.next * SECTOR_BYTES..][..SECTOR_BYTES]

@@ -43,10 +43,13 @@ pub(crate) struct StateFile {
     sequence: u64,
 }
 
-/// Whether it has a superblock, and all the blocks that this counts. A bad sector can be repaired.
-async fn is_whole(image: &File, length: u64) -> bool {
-    let fits =
-        |block: Vec<u8>| superblock::file_system_bytes(&block).is_some_and(|bytes| bytes <= length);
+/// Whether it has a superblock, and all the blocks that this counts. A bad sector can be repaired,
+/// and with `repairs` so can a wrong one.
+async fn is_whole(image: &File, length: u64, repairs: bool) -> bool {
+    let fits = |block: Vec<u8>| {
+        superblock::file_system_bytes(&block).is_some_and(|bytes| bytes <= length)
+            || (repairs && !superblock::is_valid(&block))
+    };
     length >= BLOCK && image.read(0..BLOCK).await.map_or(true, fits)
 }
 
@@ -94,8 +97,12 @@ impl StateFile {
         let mut has_file_system = false;
         if let Some(image) = image {
             let found = image.metadata().await?;
+            // With one voter, no replica could take over.
+            let repairs = newest.as_ref().is_some_and(|(_, (old, kept))| {
+                old.has_checksums && kept.record.as_ref().is_some_and(|own| own.voters.len() == 1)
+            });
             (header.image, has_file_system) =
-                (Some(found.fingerprint), is_whole(image, found.length).await);
+                (Some(found.fingerprint), is_whole(image, found.length, repairs).await);
         }
         let mut stored = Stored::new(directory.host().random(), None);
         match newest.map(|(_, slot)| slot) {
@@ -131,9 +138,11 @@ impl StateFile {
         let (hash, rest) = slot.split_at_mut(HASH_BYTES);
         write_value(&mut &mut *rest, &(Header { sequence: self.sequence, ..header }, stored))?;
         hash.copy_from_slice(ContentHash::of(rest).as_bytes());
-        self.file.write(self.sequence % 2 * SLOT_BYTES, &slot).await?;
-        self.file.sync().await?;
-        self.file.write((self.sequence + 1) % 2 * SLOT_BYTES, &slot).await
+        for index in [self.sequence % 2, (self.sequence + 1) % 2] {
+            self.file.write(index * SLOT_BYTES, &slot).await?;
+            self.file.sync().await?;
+        }
+        Ok(())
     }
 }
 

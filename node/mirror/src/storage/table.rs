@@ -72,6 +72,11 @@ impl Table {
         self.write_digests((first..self.digests.len() as u64).collect(), &BTreeMap::new()).await
     }
 
+    pub(super) async fn rewrite_digests(&self) -> io::Result<()> {
+        let firsts = (0..self.digests.len() as u64).step_by(DIGESTS_PER_BLOCK as usize);
+        self.write_digests(firsts.collect(), &BTreeMap::new()).await
+    }
+
     /// Writes whole blocks, because a partial write of an unreadable one would fail.
     async fn write_digests(
         &self,

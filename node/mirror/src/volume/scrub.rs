@@ -67,7 +67,7 @@ async fn scrub(volume: &Volume) -> io::Result<()> {
             pacer.pause().await;
         }
     }
-    Ok(())
+    volume.check(volume.lock_copy().await?.refresh().await)
 }
 
 /// Runs until no request is left.

@@ -81,10 +81,9 @@ impl Files {
         self.names.remove(path);
     }
 
-    /// The state file always has a slot that is not synced, so it does not count.
     pub(super) fn has_unsynced_data(&self) -> bool {
         let is_dirty = |id| self.inodes.get(id).is_some_and(|inode| !inode.history.is_empty());
-        self.names.iter().any(|(path, id)| is_dirty(id) && !path.ends_with("state"))
+        self.names.values().any(is_dirty)
     }
 
     pub(super) fn sync_names(&mut self) {

@@ -161,17 +161,13 @@ impl Run {
             let pages = [
                 ("state", 0),
                 ("state", 4),
+                ("image", 0),
                 ("intent", 0),
                 ("intent", 1),
                 ("checksums", 0),
                 ("checksums", 4096),
             ];
-            damage(
-                &self.cluster,
-                holder(),
-                self.random.pick(&pages[if is_off { 2 } else { 0 }..]),
-                self.random.pick(&DAMAGES),
-            );
+            damage(&self.cluster, holder(), self.random.pick(&pages), self.random.pick(&DAMAGES));
         } else {
             for block in AREAS.into_iter().flatten().filter(|_| self.random.one_in(8)) {
                 // The other copy of a block in flight may be torn.

@@ -231,6 +231,41 @@ fn a_stale_replica_repairs_its_primary() -> Outcome {
 }
 
 #[test]
+fn a_damaged_log_is_repaired_by_a_scrub_or_makes_its_primary_wait() -> Outcome {
+    for (scrubs, replica_delay) in [(true, 60_000), (false, 20_000)] {
+        let mut cluster = healthy(3, 16 * MIB)?;
+        write(&mut cluster, ONE, 1)?;
+        damage(&cluster, 0, ("intent", 60), Damage::Garbage);
+        if scrubs {
+            cluster.verify()?;
+        }
+        cut_site(&mut cluster);
+        damage(&cluster, 0, ("image", OWN), Damage::Garbage);
+        [0, 2].into_iter().for_each(|host| cluster.boot(host));
+        cluster.run(replica_delay)?;
+        cluster.recover()?;
+        assert_eq!(read(&mut cluster, OWN), Ok(1));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_sole_voter_survives_a_bad_superblock_or_state_sector() -> Outcome {
+    let mut cluster = healthy(2, 16 * MIB)?;
+    for page in [("image", 0), ("state", 0), ("state", 4)] {
+        for kind in DAMAGES {
+            let primary = cluster.primary()?;
+            cluster.cut_power(primary);
+            damage(&cluster, primary, page, kind);
+            cluster.recover()?;
+            cluster.verify()?;
+            cluster.audit()?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn both_versions_are_kept_if_no_checksum_decides() -> Outcome {
     let mut cluster = healthy(3, 16 * MIB)?;
     locked(&cluster.ledger).is_paused = true;

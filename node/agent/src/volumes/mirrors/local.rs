@@ -219,7 +219,8 @@ impl Local {
             let is_ready = |node| report.in_sync.contains(node) && report.connected.contains(node);
             let expects_resync =
                 placement.is_some_and(|wanted| !wanted.holders.iter().all(is_ready));
-            self.trim.step(&client.store, id, expects_resync);
+            // The damage ends when the file that has it is deleted.
+            self.trim.step(&client.store, id, expects_resync || report.damage.damaged_blocks > 0);
         }
 
         let is_withdrawn =

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mirror::{Store, mounts};
 
 const EVERY: Duration = Duration::from_secs(3600);
-const BEFORE_RESYNC_EVERY: Duration = Duration::from_secs(2);
+const DEGRADED_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Trim {
@@ -17,8 +17,8 @@ pub(super) struct Trim {
 }
 
 impl Trim {
-    pub(super) fn step(&mut self, store: &Store, id: u64, expects_resync: bool) {
-        let interval = if expects_resync { BEFORE_RESYNC_EVERY } else { EVERY };
+    pub(super) fn step(&mut self, store: &Store, id: u64, is_degraded: bool) {
+        let interval = if is_degraded { DEGRADED_EVERY } else { EVERY };
         if self.last.get_or_insert_with(Instant::now).elapsed() >= interval
             && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
         {
