@@ -81,12 +81,18 @@ pub(crate) fn is_fenced(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool
     if *node == cluster.me() || state.mirrors().next().is_none() {
         return false;
     }
-    let has_moved = |spec| {
-        let volumes = Volume::of_slot(cluster, spec, &claim.slot);
-        let mut leading = volumes.iter().filter_map(Volume::leading);
-        leading.any(|held| held.holder != *node && held.copy.is_usable())
+    let Some(spec) = state.spec(&claim.generation.spec) else { return false };
+    // Only recorded cards count, because watchers learn of no other change.
+    let mounted_on = |name: &str| {
+        let id = state.mirror_named(&spec.namespace, name)?.id;
+        let directory = gossip_core::mirror::directory(id);
+        let copies =
+            state.nodes().filter_map(|(at, card)| Some((*at, card.volumes.get(&directory)?)));
+        let (holder, copy) = copies.max_by_key(|(at, copy)| (copy.epoch, *at))?;
+        copy.is_usable().then_some(holder)
     };
-    state.spec(&claim.generation.spec).is_some_and(has_moved)
+    let mut volumes = spec.group(&claim.slot.group).into_iter().flat_map(GroupSpec::volumes);
+    volumes.any(|(name, _)| mounted_on(name).is_some_and(|holder| holder != *node))
         && !placer::waits_for_lost(cluster, job)
         && !job_status::is_leased(cluster, job)
 }
