@@ -26,9 +26,6 @@ const PROGRAMS: [(&str, &str); 6] = [
 ];
 /// `e2fsck` exits with less than this if the file system is now consistent.
 const UNCORRECTED: i32 = 4;
-/// Below this memory limit, a volume's dirty pages may take only this part of it.
-const SMALL_LIMIT_BYTES: u64 = 8 << 30;
-const DIRTY_SHARE: u64 = 16;
 
 fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -173,32 +170,7 @@ pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
     let result = steps();
     // The loop device alone holds the export now, so the export ends with the file system.
     remove_devices(&client.store.directory(id));
-    result?;
-    use_direct_io(&point);
-    if let Some(limit) = blocking_memory_limit() {
-        let bytes = (limit / DIRTY_SHARE).to_string();
-        if let Err(error) = set_writeback(&point, [("max_bytes", &bytes), ("strict_limit", "1")]) {
-            tracing::warn!(%error, "a replicated volume may stall at the agent's memory limit; grant CAP_SYS_RESOURCE");
-        }
-    }
-    Ok(())
-}
-
-/// At a limit of cgroup v1, the daemon waits for the writeback of its own volumes, unless it has the
-/// capability to be an I/O flusher. Few dirty pages are written before reclaim gets to them.
-fn blocking_memory_limit() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok().filter(|_| !can_grow_online())?;
-    let (_, group) = groups.lines().find_map(|line| line.split_once(":memory:"))?;
-    let text = fs::read_to_string(format!("/sys/fs/cgroup/memory{group}/memory.stat")).ok()?;
-    let limit = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?;
-    limit.parse().ok().filter(|bytes| *bytes < SMALL_LIMIT_BYTES)
-}
-
-fn set_writeback(point: &Path, settings: [(&str, &str); 2]) -> io::Result<()> {
-    let device = loop_device(point)?;
-    let directory =
-        Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join("bdi");
-    settings.into_iter().try_for_each(|(name, value)| fs::write(directory.join(name), value))
+    result.map(|()| use_direct_io(&point))
 }
 
 pub(crate) fn use_direct_io(point: &Path) {
@@ -220,11 +192,6 @@ pub fn trim(store: &Store, id: u64) -> io::Result<()> {
 
 pub fn unmount(store: &Store, id: u64) -> io::Result<()> {
     remove_devices(&store.directory(id));
-    if blocking_memory_limit().is_some() && is_mounted(store, id) {
-        // A loop device keeps these for its next user.
-        let defaults = [("max_ratio", "100"), ("strict_limit", "0")];
-        let _never_set = set_writeback(&store.mount_point(id), defaults);
-    }
     detach(&store.mount_point(id))
 }
 
