@@ -64,7 +64,7 @@ pub(super) fn seeds() -> Vec<Input> {
             kind: Kind::MirrorFrame,
             bytes: b"\x01\0\0\0\0\0\0\x10\0\0\0\0\x04data".to_vec(),
         }])
-        .chain([Input { kind: Kind::MirrorIntent, bytes: 1_u64.to_le_bytes().repeat(11) }])
+        .chain([Input { kind: Kind::MirrorIntent, bytes: 1_u64.to_le_bytes().repeat(63) }])
         .chain(objects::seeds())
         .chain(access::seeds())
         .chain(projects::seeds())

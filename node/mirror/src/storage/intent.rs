@@ -68,7 +68,7 @@ impl Record {
     }
 
     fn parse(body: &[u8]) -> Option<Self> {
-        let words = to_words(body);
+        let words = to_words(body.get(..SECTOR_BYTES - 8)?);
         let (&[generation, synced, activates, last_written, count], rest) =
             words.split_first_chunk()?;
         let (position, pairs) = rest.split_at_checked(4)?;
