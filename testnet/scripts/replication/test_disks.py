@@ -33,7 +33,8 @@ def test_reads_repair_blocks_and_report_the_disk(cluster):
     with pytest.raises(Failure):
         canary.expect_stored(n1)
     canary.expect_served(n1)
-    canary.expect_stored(n1)
+    # A read does not wait for its repair to be flushed.
+    eventually("the repairs to reach the disk", lambda: canary.expect_stored(n1), None)
 
     problem = wait_for_problem(roles.spare, "disk_failing", n1.name)
     device = n1.mounted_disk().stat().st_dev
