@@ -61,7 +61,7 @@ fn until_nothing(full: &Host, other: &Host, disk: &SmallDisk, mut each: impl FnM
 fn an_agent_on_a_full_disk_lives_and_says_so_and_comes_back_by_itself() {
     let hosts = [Host::new("h1"), Host::new("h2")];
     let [full, other] = &hosts;
-    let Some(disk) = SmallDisk::of(full, "size=48m") else { return };
+    let Some(disk) = SmallDisk::of(full, "size=64m") else { return };
     full.up();
     sleeper(full, "one").ok();
     let go = full.data().parent().expect("a home").join("go");
@@ -126,7 +126,7 @@ fn an_agent_on_a_full_disk_lives_and_says_so_and_comes_back_by_itself() {
 fn what_was_confirmed_before_nothing_could_be_written_stays_and_nothing_is_confirmed_then() {
     let hosts = [Host::new("h1"), Host::new("h2")];
     let [full, other] = &hosts;
-    let Some(disk) = SmallDisk::of(full, "size=48m") else { return };
+    let Some(disk) = SmallDisk::of(full, "size=64m") else { return };
     full.up();
     other.join(&full.invite(1));
     sleeper(full, "one").ok();
@@ -165,7 +165,7 @@ fn what_was_confirmed_before_nothing_could_be_written_stays_and_nothing_is_confi
 #[test]
 fn an_agent_goes_down_without_waiting_for_room() {
     let (host, other) = (Host::new("h1"), Host::new("h2"));
-    let Some(disk) = SmallDisk::of(&host, "size=48m") else { return };
+    let Some(disk) = SmallDisk::of(&host, "size=64m") else { return };
     host.up();
     sleeper(&host, "one").ok();
     until("it runs", || host.running("one") == 1);

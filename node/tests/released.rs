@@ -91,11 +91,10 @@ fn assert_bundled_jobs(release: Release, host: &Host) {
         if let Some(schedule) = spec.get_mut("schedule").and_then(Value::as_object_mut) {
             schedule.remove("since");
         }
-        // A service also gets the default heal policy, which needs format 16.
-        if name == "service" {
-            spec["heal"] = "original".into();
-            spec["version"] = 16.into();
-        }
+        // It also gets the default heal policy, which needs format 16.
+        let version = spec["version"].as_u64().expect("a format");
+        spec["heal"] = "original".into();
+        spec["version"] = version.max(16).into();
         assert_contains(&get_job(host, name)["spec"], &spec, name);
         until(name, || get_job(host, name)["state"] == job["state"]);
     }

@@ -74,6 +74,20 @@ class Cluster:
         for host in hosts:
             host.cli("node", "uncordon", host.name)
 
+    def configure(self, **settings: object) -> None:
+        """Change cluster settings, and wait until every running host has them."""
+        self.powered[0].post("settings", settings)
+        wait_until(
+            f"all hosts to have {settings}",
+            lambda: all(settings.items() <= host.read("settings").items() for host in self.powered),
+        )
+
+    def disable_delays(self) -> None:
+        """Let an isolated node take over at once, and let no outage delay a later failover."""
+        # Released binaries have neither the delays nor the route.
+        if "/v1/settings" in self.first.read("openapi.json")["paths"]:
+            self.configure(isolation_delay_s=0, flap_delay_s=0)
+
     def describe(self) -> str:
         """Return the state and the latest logs, for the report of a failed test."""
         parts = []
@@ -155,6 +169,8 @@ class Setup:
     flags: Sequence[str] = ()
     hosts: Sequence[HostKind] = (Host, Host, Host)
     disk_bytes: int = 4 << 30
+    # Unless this is set, the `cluster` fixture calls `disable_delays`. `start_cluster` never does.
+    default_delays: bool = False
     # Downloads tools and builds images. No later step has the machine's network.
     install: Callable[[], object] = lambda: None
     # Takes the empty scratch directory. The hosts inherit what it mounts.
@@ -217,7 +233,10 @@ class SharedCluster:
     def get(self, setup: Setup) -> Cluster:
         if self._running is None or self._running[0] != setup:
             self.close()
-            self._running = setup, self._stack.enter_context(start_cluster(self._binary, setup))
+            cluster = self._stack.enter_context(start_cluster(self._binary, setup))
+            if not setup.default_delays:
+                cluster.disable_delays()
+            self._running = setup, cluster
         return self._running[1]
 
     def close(self) -> None:

@@ -77,12 +77,23 @@ class Agent:
 
     def read(self, route: str, **query: str) -> Any:
         """GET `/v1/ROUTE`. Waits and cleanup use this, because starting a client costs far more."""
-        path = f"/v1/{route}?{urlencode(query)}".removesuffix("?")
-        with unix_connection(self.socket, f"GET {path} on {self.name}") as connection:
-            connection.request("GET", path)
+        return self._request("GET", f"/v1/{route}?{urlencode(query)}".removesuffix("?"))
+
+    def post(self, route: str, body: object) -> Any:
+        """POST JSON to `/v1/ROUTE`."""
+        return self._request("POST", f"/v1/{route}", body)
+
+    def _request(self, method: str, path: str, body: object = None) -> Any:
+        what = f"{method} {path} on {self.name}"
+        with unix_connection(self.socket, what) as connection:
+            if body is None:
+                connection.request(method, path)
+            else:
+                headers = {"Content-Type": "application/json"}
+                connection.request(method, path, json.dumps(body), headers)
             response = connection.getresponse()
-            if response.status != 200:
-                raise Failure(f"GET {path} on {self.name}: {response.status} {response.read()!r}")
+            if response.status not in (200, 202):
+                raise Failure(f"{what}: {response.status} {response.read()!r}")
             return json.load(response)
 
     def listed(self, route: str, **query: str) -> list[dict[str, Any]]:

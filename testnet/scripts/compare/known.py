@@ -97,6 +97,12 @@ KNOWN = [
     Known(
         "resolves-itself", "yes", "the host name resolves in every mode", "--network (none|host)"
     ),
+    Known(
+        "oom-score-adj",
+        r"[1-9]\d*",
+        "the kernel kills a task before the agent and the host's services",
+        "^(?!.*--oom-score-adj)",
+    ),
     Known("cgroup.pids", "2048", "the default process limit is 2048", "^(?!.*--pids-limit)"),
     Known(
         "cgroup.swap",

@@ -36,7 +36,7 @@ def _load_images(cluster: Cluster) -> None:
             host.load(image)
 
 
-SETUP = Setup(install=_install, prepare=_load_images)
+SETUP = Setup(default_delays=True, install=_install, prepare=_load_images)
 
 
 def run_campaign(cluster: Cluster, kinds: Sequence[str], seed: int, copies: int = 2) -> None:

@@ -207,7 +207,7 @@ def test_primary_with_full_disk_hands_over(cluster):
 
 @pytest.mark.parametrize("needs_space", ["program", "image"])
 def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
-    """The agent has space for its journal, so the node still accepts work."""
+    """The agent has space for its journal. With 16 MiB free, the node also accepts work."""
     volume, service = Volume(cluster), Service()
     roles = volume.create(cluster.first)
     start_service(cluster, "other", "-v", "data:/data")

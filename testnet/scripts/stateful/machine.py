@@ -180,6 +180,8 @@ def run_rounds(binary: Path, options: Options) -> list[str]:
     while steps < options.steps and (options.keep_going or not failures):
         label = f"--seed {options.seed} --first-round {number}"
         with start_cluster(binary, SETUP) as cluster:
+            # The faults are too short to cause a failover with the default delays.
+            cluster.disable_delays()
             round_ = Round(cluster, options, statistics)
             try:
                 limit = min(ROUND_STEPS, options.steps - steps)

@@ -55,6 +55,12 @@ pub(crate) fn run(dir: &Path, args: &Chaos) -> Result<Report, Complaint> {
             "`starling doctor` says what this machine lacks",
         )
     };
+    // Most faults are shorter than the default delays, and cause more failovers without them.
+    if rig.fabric.seed % 2 == 1 {
+        eprintln!("odd seed: the isolation and flap delays are off");
+        let words = ["configure", "--isolation-delay=0s", "--flap-delay=0s"];
+        rig.run(&rig.hosts()[0], "cluster", &words).map_err(failed)?;
+    }
     let kept = results().join(format!("chaos-{hosts}-{}", rig.fabric.seed));
     let verdict = chaos::run(&rig, &lines).map_err(failed)?;
     let mut text = text(&verdict, lines.len());
