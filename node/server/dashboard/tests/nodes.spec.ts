@@ -32,7 +32,7 @@ test("a killed node is shown as unreachable, and its tasks move", async ({
   await expect(usageOf("n3")).toHaveCount(0);
   await dashboard.audit("overview-partition");
 
-  await dashboard.problem("node_lost").getByRole("link", { name: "n3" }).click();
+  await dashboard.problem("node_lost").getByRole("link", { name: "n3" }).first().click();
   await expect(page.getByRole("heading", { level: 1 })).toHaveText("n3");
   await expect(dashboard.problem("node_lost")).toBeVisible();
   await dashboard.audit("node-lost");
@@ -45,6 +45,36 @@ test("a killed node is shown as unreachable, and its tasks move", async ({
   await dashboard.expectHealthy();
   await expect(page.getByTestId("partition")).toBeHidden();
   await cluster.waitForMembers();
+});
+
+test("a node's failure is one entry that lists its effects", async ({ dashboard, page }) => {
+  const common = { severity: "critical", since: Date.now(), cause: "the cause", hint: "the hint" };
+  const effect = { code: "task_pending", subject: "web" };
+  const items = [
+    { ...common, code: "disk_hung", subject: "n2", node: "n2", effects: [effect] },
+    { ...common, ...effect, caused_by: "n2" },
+  ];
+  await page.route("**/v1/problems", (route) => route.fulfill({ json: { items } }));
+  await page.route(/\/v1\/nodes\?/, async (route) => {
+    const json = await (await route.fetch()).json();
+    for (const node of json.items)
+      if (node.name === "n2") node.details = { conditions: ["disk-hung"] };
+    await route.fulfill({ json });
+  });
+  await dashboard.open();
+  const nested = dashboard.problem("disk_hung").locator("[data-problem=task_pending]");
+  await expect(nested).toContainText(/the cause.*the hint/);
+  await expect(dashboard.health).toContainText("1 problem");
+  await expect(
+    page.getByRole("article", { name: "n2" }).locator("[data-state=disk-hung]"),
+  ).toBeVisible();
+  await dashboard.audit("overview-effects");
+
+  // A token that is limited to a namespace does not see the node's problem.
+  items.shift();
+  await expect(dashboard.problem("disk_hung")).toBeHidden();
+  await expect(dashboard.problem("task_pending")).toBeVisible();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
 test("the page reconnects after its agent restarts", async ({ dashboard, page, cluster }) => {

@@ -27,6 +27,10 @@ export interface Problem {
   since: number;
   cause: string;
   hint: string;
+  /** The name of the failed node of which this is an effect. */
+  caused_by?: string;
+  /** Set on a node's failure. It may be truncated, and may name problems that are not listed yet. */
+  effects?: { code: string; subject: string }[];
 }
 
 export interface Page<T> {
@@ -71,6 +75,7 @@ export interface ClusterNode {
   version: string;
   over?: string;
   round_trip_us?: number;
+  details?: { conditions?: string[] };
 }
 
 export interface HostUsage {

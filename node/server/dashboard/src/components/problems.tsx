@@ -20,7 +20,24 @@ function subjectHref({ code, subject, job, node }: Problem): string | undefined 
   return code === "conflict" ? href(["conflicts"]) : undefined;
 }
 
-function ProblemItem({ problem }: { problem: Problem }) {
+interface Entry {
+  problem: Problem;
+  effects: Entry[];
+}
+
+/** Nests effects under their node's failure. They stand alone if that is not in the list. */
+export function groupProblems(problems: Problem[]): Entry[] {
+  const entries = problems.map((problem): Entry => ({ problem, effects: [] }));
+  const failures = entries.filter(({ problem }) => problem.effects && !problem.caused_by);
+  const roots: Entry[] = [];
+  for (const entry of entries) {
+    const failure = failures.find(({ problem }) => problem.subject === entry.problem.caused_by);
+    (failure?.effects ?? roots).push(entry);
+  }
+  return roots;
+}
+
+function ProblemItem({ problem, effects }: Entry) {
   const { code, severity, subject, node, since, cause, hint } = problem;
   const [link, tone] = [subjectHref(problem), SEVERITY_TONES[severity]];
   return (
@@ -44,25 +61,43 @@ function ProblemItem({ problem }: { problem: Problem }) {
           <span class="muted">Next step:</span> {withCode(hint)}
         </p>
       )}
+      {effects.length > 0 && (
+        <>
+          <p class="muted">Effects:</p>
+          <Entries entries={effects} noun="effect" />
+        </>
+      )}
     </li>
+  );
+}
+
+function Entries({ entries, noun }: { entries: Entry[]; noun: string }) {
+  const items = entries.map(({ problem, effects }) => (
+    <ProblemItem
+      key={`${problem.code} ${problem.subject} ${problem.node}`}
+      problem={problem}
+      effects={effects}
+    />
+  ));
+  const rest = items.slice(EXPANDED_MAX);
+  return (
+    <>
+      <ul>{items.slice(0, EXPANDED_MAX)}</ul>
+      {rest.length > 0 && (
+        <details>
+          <summary>{format.count(rest.length, `more ${noun}`)}</summary>
+          <ul>{rest}</ul>
+        </details>
+      )}
+    </>
   );
 }
 
 export function ProblemList({ problems }: { problems: Problem[] }) {
   if (problems.length === 0) return null;
-  const items = problems.map((problem) => (
-    <ProblemItem key={`${problem.code} ${problem.subject} ${problem.node}`} problem={problem} />
-  ));
-  const rest = items.slice(EXPANDED_MAX);
   return (
     <section class="problems" aria-label="Problems">
-      <ul>{items.slice(0, EXPANDED_MAX)}</ul>
-      {rest.length > 0 && (
-        <details>
-          <summary>{format.count(rest.length, "more problem")}</summary>
-          <ul>{rest}</ul>
-        </details>
-      )}
+      <Entries entries={groupProblems(problems)} noun="problem" />
     </section>
   );
 }

@@ -73,7 +73,9 @@ export function NodePage({ id }: { id: string }) {
             <Empty>The cluster has no such node.</Empty>
           ) : (
             <>
-              <RelatedProblems matches={(problem) => problem.node === node.name} />
+              <RelatedProblems
+                matches={(problem) => [problem.node, problem.caused_by].includes(node.name)}
+              />
               <div class="cards wide">
                 <div class="card">
                   <NodeResources node={node} usage={usageOf(node)} />

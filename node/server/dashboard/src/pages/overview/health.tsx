@@ -4,7 +4,7 @@ import { type Resource, usePoll } from "../../api/poll";
 import { useNamespace } from "../../api/session";
 import type { Page, Problem, Status } from "../../api/types";
 import { Loaded, Warning } from "../../components/feedback";
-import { ProblemList, SEVERITY_TONES } from "../../components/problems";
+import { groupProblems, ProblemList, SEVERITY_TONES } from "../../components/problems";
 import * as format from "../../format";
 
 const NAMED_NODES_MAX = 10;
@@ -21,7 +21,7 @@ export function Health({ status }: { status?: Status }) {
   const problems = usePoll<Page<Problem>>("/problems");
   const namespace = useNamespace();
   const state = stateOf(problems);
-  const total = problems.data?.items.length;
+  const total = groupProblems(problems.data?.items ?? []).length;
   const found = total ? format.count(total, "problem") : "no problems";
   const facts = [
     state !== "unknown" && (namespace ? `${found} in ${namespace}` : found),

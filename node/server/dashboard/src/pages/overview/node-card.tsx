@@ -15,9 +15,12 @@ export function isUnreachable({ state }: ClusterNode): boolean {
 
 export function NodeBadges({ node }: { node: ClusterNode }) {
   return (
-    <span class="inline">
+    <span class="inline node-badges">
       <Badge state={node.state === "silent" ? "unreachable" : node.state} />
       {node.cordoned && <Badge state={node.draining ? "draining" : "cordoned"} />}
+      {node.details?.conditions?.map((condition) => (
+        <Badge key={condition} state={condition} tone="warn" />
+      ))}
     </span>
   );
 }
