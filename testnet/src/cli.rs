@@ -185,6 +185,12 @@ pub(crate) enum Command {
         after_help = "Example:\n  testnet chaos-mirror --faults 300 --seed 1"
     )]
     ChaosMirror(Script),
+    /// Run a database, a web service and a batch task on small hosts under seeded partial faults
+    #[command(
+        disable_help_flag = true,
+        after_help = "Example:\n  testnet degraded --faults 200 --seed 1"
+    )]
+    Degraded(Script),
     /// Upgrade the nodes of a replicated volume from an earlier release, under writes
     #[command(
         disable_help_flag = true,

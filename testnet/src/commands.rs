@@ -106,6 +106,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Openapi(args) => script::run("openapi", args),
         Command::Replication(args) => script::run("replication", args),
         Command::ChaosMirror(args) => script::run("replication.chaos", args),
+        Command::Degraded(args) => script::run("degraded", args),
         Command::UpgradeMirror(args) => script::run("replication.upgrade", args),
         Command::Backups(args) => script::run("backups", args),
         Command::Operations(args) => script::run("operations", args),

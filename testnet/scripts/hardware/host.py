@@ -26,14 +26,15 @@ class Hardware:
     cpus: float | None = None
 
     def __call__(self, binary: Path, scratch: Path, number: int, disk_bytes: int) -> Host:
-        return _FaultyHost(self, binary, scratch, number, disk_bytes)
+        return FaultyHost(self, binary, scratch, number, disk_bytes)
 
 
-class _FaultyHost(Host):
+class FaultyHost(Host):
     def __init__(
         self, hardware: Hardware, binary: Path, scratch: Path, number: int, disk_bytes: int
     ) -> None:
         super().__init__(binary, scratch, number, disk_bytes)
+        self.cgroups: dict[str, Path] = {}
         self._enter_cgroups: list[Arg] = []
         capacity = dict(zip(self.flags[::2], self.flags[1::2], strict=True))
         if hardware.memory_mib is not None:
@@ -63,6 +64,7 @@ class _FaultyHost(Host):
         own = next(path for _, names, path in lines if controller in names.split(","))
         group = CGROUPS / f"{controller}{own}" / f"{self.directory.parent.name}-{self.name}"
         group.mkdir()
+        self.cgroups[controller] = group
         remove: list[Arg] = ["find", group, "-type", "d", "-delete"]
         self.cleanup.callback(wait_until, f"{group} to be empty", lambda: run(*remove))
         for name, value in settings.items():
@@ -86,8 +88,8 @@ class _FaultyHost(Host):
         super().fail_disk()
 
 
-def _faulty(host: Host) -> _FaultyHost:
-    if not isinstance(host, _FaultyHost):
+def _faulty(host: Host) -> FaultyHost:
+    if not isinstance(host, FaultyHost):
         raise Failure(f"{host.name} has an ordinary disk; use Hardware() in Setup.hosts")
     return host
 

@@ -36,6 +36,7 @@ class Database(ABC):
     size: str
     directory: str
     process: str
+    commit_interval = COMMIT_INTERVAL
 
     def __init__(self, cluster: Cluster) -> None:
         self.volume = Volume(cluster, self.name)
@@ -59,10 +60,11 @@ class Database(ABC):
         home.cli(*RUN, "-d", "--name", self.name, "--replicas", "1", *flags, *self.arguments())
 
     def write_until(self, stop: threading.Event, host: Host) -> None:
-        while not stop.wait(0.3):
+        interval = self.commit_interval
+        while not stop.wait(max(0.3, interval)):
             with suppress(Failure, OSError), self.session(host) as execute:
                 execute(CREATE)
-                while not stop.wait(0 if time.monotonic() < self.burst_until else COMMIT_INTERVAL):
+                while not stop.wait(0 if time.monotonic() < self.burst_until else interval):
                     row = next(self._ids)
                     execute(f"insert into commits values ({row}, {PAYLOAD.format(row)})")
                     self.acknowledged.append((row, host))

@@ -83,7 +83,13 @@ def bytes_read(host: Host) -> int:
 
 @contextmanager
 def copies_hung(cluster: Cluster, host: Host) -> Iterator[None]:
-    """Hang a host's disk, and hide its volumes' loop devices. No host may lose power meanwhile.
+    with loop_devices_hidden(cluster, host), disk_hung(host):
+        yield
+
+
+@contextmanager
+def loop_devices_hidden(cluster: Cluster, host: Host) -> Iterator[None]:
+    """Hide the volumes of a host that is about to hang. No host may lose power meanwhile.
 
     The hosts share a kernel, and `mount` asks every loop device for its status. Two clusters with
     hung disks could block each other's failover in that way, so they take turns.
@@ -97,5 +103,4 @@ def copies_hung(cluster: Cluster, host: Host) -> Iterator[None]:
                 if other != host:
                     run(*other.prefix, "mount", "--bind", "/dev/null", device)
                     stack.callback(run, *other.prefix, "umount", "--lazy", device)
-        with disk_hung(host):
-            yield
+        yield

@@ -1,0 +1,1 @@
+"""A campaign of partial faults, which must harm nothing healthy."""
