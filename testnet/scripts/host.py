@@ -2,7 +2,8 @@
 
 Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
 the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
-replicated volume, `shares` NFS and SMB volumes, and `tunnel` the kernel's WireGuard.
+replicated volume, `pressure` a memory leak and a process flood, `shares` NFS and SMB volumes, and
+`tunnel` the kernel's WireGuard.
 """
 
 import argparse
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from . import host_mirror, host_shares, host_tunnel
+from . import host_mirror, host_pressure, host_shares, host_tunnel
 from .common import (
     Failure,
     Report,
@@ -30,7 +31,7 @@ from .deb import package
 from .host_guest import OUTSIDE_PAGE, OUTSIDE_SERVER, Guest
 from .host_unit import BUSYBOX, RUN, START_TIMEOUT, UNIT, Scenario, Step, agent_pid, restart_agent
 
-SCENARIOS = ["applications", "mirror", "shares", "tunnel"]
+SCENARIOS = ["applications", "mirror", "pressure", "shares", "tunnel"]
 IMAGES = ["nginx", "postgres"]
 NGINX_PORT = 8080
 POSTGRES_PORT = 5432
@@ -127,6 +128,8 @@ def prepare(name: str, firewalls: list[str]) -> Scenario:
     """Install what the scenario needs on this machine, and return it."""
     if name == "mirror":
         return host_mirror.scenario()
+    if name == "pressure":
+        return host_pressure.scenario()
     if name == "shares":
         return host_shares.scenario()
     if name == "tunnel":
