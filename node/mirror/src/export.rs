@@ -14,6 +14,11 @@ use crate::storage::snapshot::{Snapshot, damaged_block};
 
 pub trait Blocks: Send + Sync + 'static {
     fn size(&self) -> u64;
+    /// Whether every request fails from now on.
+    fn has_ended(&self) -> bool {
+        false
+    }
+
     fn read(&self, offset: u64, length: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
     fn write(&self, offset: u64, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
     /// The range reads as zeros afterwards. It may be `Unsupported`.
@@ -61,6 +66,10 @@ impl Drop for Export {
 }
 
 impl Blocks for Export {
+    fn has_ended(&self) -> bool {
+        self.source.volume().check_export(self.number).is_err()
+    }
+
     fn size(&self) -> u64 {
         self.source.volume().summary().size
     }

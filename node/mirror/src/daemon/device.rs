@@ -3,8 +3,9 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
@@ -12,8 +13,10 @@ use fuser::{
     KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite,
     Request, Session, SessionACL, WriteFlags,
 };
-use rustix::fs::FallocateFlags;
-use rustix::mount::MountFlags;
+use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, StatxFlags, openat, statx};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsmount, fsopen,
+};
 
 use super::system::block_on;
 use crate::Blocks;
@@ -24,7 +27,38 @@ const BACKGROUND_MAX: u16 = 3;
 const THREADS: usize = BACKGROUND_MAX as usize + 2;
 const WRITE_BYTES_MAX: u32 = 512 << 10;
 
-struct Device<B>(B);
+/// How many seconds the requests of an export that has ended may still take.
+const ABORT_AFTER: u32 = 3;
+
+/// Each request holds a reference of its own.
+struct Device<B>(Arc<B>);
+
+/// The file of fusectl that fails all requests of a mount.
+fn abort_switch(path: &Path) -> io::Result<OwnedFd> {
+    let connection = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?.stx_dev_minor;
+    let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    let root = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+    Ok(openat(
+        root,
+        format!("{connection}/abort"),
+        OFlags::WRONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)
+}
+
+/// A request may wait for a hung disk for good, or for memory that only its own end would free. The
+/// tasks that wait for it could then never be killed.
+fn abort_when_stuck(blocks: &Weak<impl Blocks>, switch: &OwnedFd) {
+    let mut stuck_for = 0;
+    while blocks.strong_count() > 0 && stuck_for < ABORT_AFTER {
+        std::thread::sleep(Duration::from_secs(1));
+        let is_stuck =
+            blocks.strong_count() > 1 && blocks.upgrade().is_some_and(|blocks| blocks.has_ended());
+        stuck_for = if is_stuck { stuck_for + 1 } else { 0 };
+    }
+    let _has_ended = rustix::io::write(switch, b"1");
+}
 
 pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
@@ -42,6 +76,12 @@ pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
     )?;
     let mut config = fuser::Config::default();
     config.n_threads = Some(THREADS);
+    let blocks = Arc::new(blocks);
+    let watched = Arc::downgrade(&blocks);
+    match abort_switch(path) {
+        Ok(switch) => drop(std::thread::spawn(move || abort_when_stuck(&watched, &switch))),
+        Err(error) => tracing::warn!(%error, "a hung export cannot be aborted"),
+    }
     let session = Session::from_fd(Device(blocks), fuse.into(), SessionACL::All, config)?;
     std::thread::spawn(move || {
         session.run().inspect_err(|error| tracing::debug!(%error, "an export has ended"))
@@ -96,7 +136,7 @@ impl<B: Blocks> Filesystem for Device<B> {
         reply: ReplyData,
     ) {
         let length = self.0.size().saturating_sub(offset).min(size.into()) as usize;
-        match block_on(self.0.read(offset, length)) {
+        match block_on(Arc::clone(&self.0).read(offset, length)) {
             Ok(bytes) => reply.data(&bytes),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -114,14 +154,14 @@ impl<B: Blocks> Filesystem for Device<B> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match block_on(self.0.write(offset, bytes)) {
+        match block_on(Arc::clone(&self.0).write(offset, bytes)) {
             Ok(()) => reply.written(bytes.len().try_into().unwrap_or(0)),
             Err(_) => reply.error(Errno::EIO),
         }
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        match block_on(self.0.flush()) {
+        match block_on(Arc::clone(&self.0).flush()) {
             Ok(()) => reply.ok(),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -142,7 +182,7 @@ impl<B: Blocks> Filesystem for Device<B> {
         if mode.cast_unsigned() & zeroing.bits() == 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        match block_on(self.0.discard(offset, length)) {
+        match block_on(Arc::clone(&self.0).discard(offset, length)) {
             Ok(()) => reply.ok(),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 reply.error(Errno::EOPNOTSUPP)
