@@ -26,8 +26,8 @@ pub use job::{
     quota, resource_set, resources, restart, schedule, slot, spec, spread,
 };
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
-pub use protocol::{advert, bulletin, indices, lease, market, wire, witnesses as panel};
+pub use protocol::{advert, bulletin, condition, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
     bid_round as round, checkpoint, disk_space as room, fact, intent, log, mirror, object,
-    outcomes as endings, overlay, state, volume,
+    outcomes as endings, overlay, settings, state, volume,
 };

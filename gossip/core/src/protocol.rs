@@ -2,6 +2,7 @@
 
 pub mod advert;
 pub mod bulletin;
+pub mod condition;
 pub mod indices;
 pub mod lease;
 pub mod market;

@@ -12,5 +12,6 @@ pub mod mirror;
 pub mod object;
 pub mod outcomes;
 pub mod overlay;
+pub mod settings;
 pub mod state;
 pub mod volume;

@@ -171,8 +171,12 @@ impl Feed {
         let (is_talkative, watch) = (self.is_talkative(node), &self.watching.watch);
         let silence =
             METERED_SILENCE + if self.key.id() < *node { Duration::ZERO } else { COURTESY };
+        // When one peer is late all are asked, so that the loss of this node's own link shows as such.
+        let mut awaited = self.connections.values().filter_map(|peer| peer.awaited);
+        let is_any_late = watch.is_metered() && awaited.any(|since| now >= since + BEAT);
         let peer = self.connections.get_mut(node)?;
-        let is_due = watch.is_metered() && now.duration_since(peer.heard) >= silence;
+        let is_due =
+            is_any_late || (watch.is_metered() && now.duration_since(peer.heard) >= silence);
         let is_unanswered = peer.heard < self.beat;
         let has_sent = peer.link.take_has_sent();
         let (asks, since) = if is_talkative {

@@ -7,6 +7,9 @@ mod backup;
 mod card;
 mod clocks;
 pub(crate) mod contact;
+mod fitness;
+pub mod flaps;
+pub mod isolation;
 pub mod liveness;
 mod notes;
 mod peers;
@@ -18,7 +21,8 @@ use std::time::Duration;
 
 use gossip_core::advert::Advert;
 use gossip_core::by_node::ByNode;
-use gossip_core::fact::{NodeCard, Update};
+use gossip_core::condition::NodeCondition;
+use gossip_core::fact::{Claim, NodeCard, Update};
 use gossip_core::id::NodeId;
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
@@ -31,6 +35,7 @@ use gossip_core::volume::Copies;
 
 use self::backup::Restored;
 use self::contact::Contact;
+use self::fitness::Fitness;
 use self::liveness::{Liveness, Verdict};
 use self::verdicts::Verdicts;
 use crate::core::{ADVERT_MIN_GAP, Identity};
@@ -43,6 +48,7 @@ pub(crate) struct Cluster {
     card: NodeCard,
     state: State,
     liveness: Liveness,
+    fitness: Fitness,
     contact: Contact,
     verdicts: Verdicts,
     adverts: ByNode<Arc<Advert>>,
@@ -66,7 +72,8 @@ impl Cluster {
         let mut cluster = Self {
             me: identity.node,
             card: identity.card.clone(),
-            liveness: Liveness::new(state.by_node()),
+            liveness: Liveness::new(identity.node, state.by_node(), state.cluster_settings()),
+            fitness: Fitness::default(),
             contact: Contact::default(),
             verdicts: Verdicts::default(),
             adverts: state.by_node(),
@@ -184,9 +191,23 @@ impl Cluster {
         *node != self.me && (self.liveness.is_lost(node) || self.state.is_out(node))
     }
 
-    /// Whether a task no longer counts: its node is gone, or has lost its replicated volume.
-    pub(crate) fn is_claim_lost(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
-        self.is_lost(node) || crate::policy::volumes::mirrors::is_fenced(self, node, claim)
+    /// Whether a node is lost, and this node may take over its work and its roles.
+    pub(crate) fn is_given_up(&self, node: &NodeId) -> bool {
+        self.is_lost(node) && !self.liveness.awaits(node)
+    }
+
+    /// Whether a task no longer counts.
+    pub(crate) fn is_claim_lost(&self, node: &NodeId, claim: &Claim) -> bool {
+        self.is_lost(node) || self.is_superseded(node, claim)
+    }
+
+    /// Whether a task's volume or its work has moved on, although its node cannot record that.
+    pub(crate) fn is_superseded(&self, node: &NodeId, claim: &Claim) -> bool {
+        let serves = |(other, claim): (&NodeId, &Claim)| {
+            claim.is_ready() && !self.is_lost(other) && !self.has_failed_disk(other)
+        };
+        crate::policy::volumes::mirrors::is_fenced(self, node, claim)
+            || (self.has_failed_disk(node) && self.state.claims(&claim.slot).any(serves))
     }
 
     /// How long a node has been silent.
@@ -211,7 +232,7 @@ impl Cluster {
         } else if self.is_rescued {
             Some("the journal was damaged and is being recovered from peers")
         } else {
-            (self.room != Room::Enough).then_some("its disk is full")
+            self.conditions(&self.me).find_map(NodeCondition::refusal)
         }
     }
 
@@ -245,11 +266,12 @@ impl Cluster {
         self.state.node(node).map_or_else(|| node.short(), |card| card.name.clone())
     }
 
-    /// Records the free disk space and forces a new advert.
     pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;
-        // It is said with the next step.
-        self.published = None;
+    }
+
+    pub(crate) fn note_link_down(&mut self, now: Moment) {
+        self.liveness.note_link_down(now);
     }
 
     /// Advances failure detection. Also returns whether this node itself was paused.
@@ -272,7 +294,12 @@ impl Cluster {
 
     /// Merges a record into the replicated state.
     pub(crate) fn apply(&mut self, log: LogId, update: Update) -> Touched {
-        self.state.apply(log, update)
+        if self.state.log_of(&log.node).is_some_and(|before| before < log) {
+            self.liveness.note_restart(log.node);
+        }
+        let touched = self.state.apply(log, update);
+        self.liveness.configure(self.state.cluster_settings());
+        touched
     }
 
     pub(crate) fn set_twin(&mut self, twin: Option<Twin>) {

@@ -229,6 +229,12 @@ impl Core {
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))
             }
+            Input::Symptoms(symptoms) => {
+                self.cluster.set_symptoms(symptoms);
+                self.step_fitness(now);
+            }
+            Input::Memory(used) => self.worker.bidding.set_memory_use(used),
+            Input::LinkDown => self.cluster.note_link_down(now.moment),
             Input::Room(room) => self.has_room(now, room),
             Input::Twin(twin) => self.meet_twin(now, twin),
             Input::Slept(by) => {
@@ -246,13 +252,27 @@ impl Core {
     }
 
     fn has_room(&mut self, now: Now, room: Room) {
-        if room == Room::Enough {
-            self.mark_own(now);
-        }
         self.cluster.set_room(room);
+        self.step_fitness(now);
         if room == Room::Nothing {
             self.jobs.asks_stuck(&mut self.outbox);
         }
+    }
+
+    fn step_fitness(&mut self, now: Now) {
+        if self.cluster.step_fitness(now.moment) {
+            self.conditions_changed(now, self.cluster.me());
+        }
+    }
+
+    fn conditions_changed(&mut self, now: Now, node: NodeId) {
+        self.changed.add_node(self.cluster.state(), node);
+        let jobs = self.cluster.state().jobs().filter(|(_, intent)| intent.is_live());
+        // A node with a failed disk neither keeps its tasks nor places any job.
+        let jobs: Vec<_> =
+            jobs.map(|(job, _)| *job).filter(|job| self.cluster.state().wants_any(job)).collect();
+        self.mark(now, jobs);
+        self.poke(now);
     }
 
     /// Everybody else is told that this node is back soon.
@@ -276,10 +296,11 @@ impl Core {
 
     fn opinion(&mut self, now: Now, verdict: Verdict) {
         let (node, what) = match verdict {
-            Verdict::Lost(node) => (node, What::NodeLost { node }),
-            Verdict::Back(node) => (node, What::NodeBack { node }),
+            Verdict::Lost(node) => (node, Some(What::NodeLost { node })),
+            Verdict::Back(node) => (node, Some(What::NodeBack { node })),
+            Verdict::GivenUp(node) => (node, None),
         };
-        self.outbox.push(Effect::Tell(what));
+        self.outbox.extend(what.map(Effect::Tell));
         self.changed.add_node(self.cluster.state(), node);
         self.mark_jobs_on(now, &node);
         self.mark_panels(now, &node);
@@ -296,6 +317,7 @@ impl Core {
     }
 
     fn tick(&mut self, now: Now, dice: &mut dyn Dice) {
+        self.step_fitness(now);
         self.worker.bidding.tick(now);
         self.with_allocations(|it, cx, out| it.tick(cx, now, out));
         for node in self.leases.tick(&self.cluster, now) {

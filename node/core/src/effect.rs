@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::advert::Advert;
+use gossip_core::condition::NodeConditions;
 use gossip_core::container::ImageSpec;
 pub use gossip_core::description::{Description, Drain};
 
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::event::What;
 pub use crate::jobs::commit::{Commit, JobEdit, ObjectWrite, SealedKeys};
 use crate::worker::ledger::AllocationId;
+use crate::worker::memory::MemoryUse;
 use crate::worker::stock::Stock;
 
 /// This node's two clocks, read once a step.
@@ -166,6 +168,12 @@ pub enum Input {
     },
     /// The disk has so much room for this node's log now; at first there is enough.
     Room(Room),
+    /// What the host finds wrong with itself has changed.
+    Symptoms(NodeConditions),
+    /// The host's use of memory has changed.
+    Memory(MemoryUse),
+    /// The link to the other members has no carrier now.
+    LinkDown,
     /// Another agent has this node's key, or there is none any more.
     Twin(Option<Twin>),
     /// The host slept for so long, and the clock of moments with it.

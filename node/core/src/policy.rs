@@ -18,6 +18,7 @@ pub(crate) mod quota;
 pub(crate) mod replacement;
 pub mod rollback;
 pub mod rollout;
+pub(crate) mod sizing;
 pub(crate) mod standby;
 pub(crate) mod surge;
 pub(crate) mod volumes;

@@ -3,6 +3,8 @@
 //! A [`Condition`] is what one observation finds. It becomes a [`Problem`] once it has lasted for its
 //! delay, so that starts, updates and drains raise none.
 
+mod effects;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use gossip_core::id::JobId;
 use gossip_core::moment::{Moment, WallTime};
 use serde::{Deserialize, Serialize};
 
+pub use self::effects::{Effect, attribute};
 use crate::effect::Now;
 
 /// How many causes one problem names. The others are counted.
@@ -43,6 +46,9 @@ macro_rules! codes {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Code {
             $(#[serde(rename = $name)] $variant,)*
+            /// The message of `starling alert test`. It is never listed.
+            #[serde(rename = "test")]
+            Test,
             /// A code of a later version.
             #[serde(rename = "unknown", other)]
             Unknown,
@@ -54,6 +60,7 @@ macro_rules! codes {
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)*
+                    Self::Test => "test",
                     Self::Unknown => "unknown",
                 }
             }
@@ -61,7 +68,7 @@ macro_rules! codes {
             pub fn severity(self) -> Severity {
                 match self {
                     $(Self::$variant => Severity::$severity,)*
-                    Self::Unknown => Severity::Warning,
+                    Self::Test | Self::Unknown => Severity::Warning,
                 }
             }
 
@@ -69,7 +76,7 @@ macro_rules! codes {
             fn delay(self) -> Duration {
                 Duration::from_secs(match self {
                     $(Self::$variant => $delay_s,)*
-                    Self::Unknown => 0,
+                    Self::Test | Self::Unknown => 0,
                 })
             }
         }
@@ -81,6 +88,8 @@ codes! {
     NodeRemoved "node_removed" Critical 0,
     DuplicateIdentity "duplicate_identity" Critical 0,
     DiskFull "disk_full" Critical 0,
+    DiskHung "disk_hung" Critical 0,
+    DiskReadOnly "disk_read_only" Critical 0,
     VolumeMissing "volume_missing" Critical 0,
     VolumeSplit "volume_split" Critical 0,
     TunnelDown "tunnel_down" Critical 0,
@@ -92,6 +101,9 @@ codes! {
     JobWaiting "job_waiting" Warning 20,
     RolloutStuck "rollout_stuck" Warning 15,
     ScheduledRunFailed "scheduled_run_failed" Warning 0,
+    NodeFlapping "node_flapping" Warning 0,
+    MemoryPressure "memory_pressure" Warning 0,
+    PidPressure "pid_pressure" Warning 0,
     DiskFilling "disk_filling" Warning 0,
     DiskFailing "disk_failing" Warning 0,
     VolumeDegraded "volume_degraded" Warning 15,
@@ -133,6 +145,12 @@ pub struct Problem {
     pub cause: String,
     /// The next step.
     pub hint: String,
+    /// The name of the failed node of which this is an effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<String>,
+    /// Of a node's failure: the problems that follow from it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<Effect>,
 }
 
 /// Identifies a problem while its cause changes.
@@ -160,6 +178,9 @@ pub struct Condition {
     part: String,
     delay: Duration,
     warning: Option<String>,
+    /// The names of the nodes whose failure would explain it.
+    suspects: Vec<String>,
+    project: Option<String>,
 }
 
 impl Condition {
@@ -174,8 +195,17 @@ impl Condition {
             since: WallTime(u64::MAX),
             cause,
             hint: hint.into(),
+            caused_by: None,
+            effects: Vec::new(),
         };
-        Self { problem, part: String::new(), delay: code.delay(), warning: None }
+        Self {
+            problem,
+            part: String::new(),
+            delay: code.delay(),
+            warning: None,
+            suspects: Vec::new(),
+            project: None,
+        }
     }
 
     /// One that `status` also has among its warnings, which have the form `CAUSE; NEXT STEP`.
@@ -203,6 +233,14 @@ impl Condition {
     pub fn of_job(mut self, job: JobId, namespace: &str) -> Self {
         self.problem.job = Some(job);
         self.in_namespace(namespace)
+    }
+
+    pub fn due_to(self, suspects: Vec<String>) -> Self {
+        Self { suspects, ..self }
+    }
+
+    pub fn in_project(self, project: Option<&str>) -> Self {
+        Self { project: project.map(str::to_owned), ..self }
     }
 
     pub fn of_part(self, part: String) -> Self {

@@ -10,6 +10,7 @@ pub mod frameworks;
 pub mod gpus;
 pub mod health;
 pub mod ledger;
+pub mod memory;
 pub mod pod;
 pub mod sidecar;
 pub mod stock;

@@ -62,7 +62,7 @@ mod tests {
         let never = TaskEnd::NotStarted { code: 127, reason: String::new() };
         for (end, again) in [
             (TaskEnd::Exited { code: 0 }, false),
-            (TaskEnd::Signalled { signal: 11 }, true),
+            (TaskEnd::signalled(11), true),
             (TaskEnd::OutOfMemory, true),
             (TaskEnd::Expired, false),
             (TaskEnd::Stopped, false),

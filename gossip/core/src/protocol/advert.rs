@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::condition::NodeConditions;
 use crate::id::ContentHash;
 use crate::job::pool::Amounts;
 use crate::job::resources::Resources;
@@ -19,6 +20,9 @@ pub const ADVERT_BYTES_MAX: usize = 8 * 1024;
 
 /// The most images that one names: it is said again whenever a task starts or ends.
 pub const IMAGES_NAMED_MAX: usize = 128;
+
+/// The most tasks whose use of memory one names. They are the largest.
+pub const SIZES_NAMED_MAX: usize = 64;
 
 /// What a node says of itself right now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +79,15 @@ pub struct Details {
     /// them when it changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problems: Option<u64>,
+    /// Released agents state none, and ignore those of others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conditions: Option<NodeConditions>,
+    /// The bytes that new tasks can get, if the memory in use leaves less than is unreserved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_headroom: Option<u64>,
+    /// The MiB that replicas use, by a hash of their slot, if that exceeds their reservation.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub memory_used: Vec<(u32, u32)>,
 }
 
 /// A file system, in bytes.

@@ -147,6 +147,9 @@ mod tests {
         let mut said = bulletin(&key, u64::MAX, u64::MAX);
         said.advert.details = Some(Box::new(Details {
             problems: Some(u64::MAX),
+            conditions: Some([crate::condition::NodeCondition::MemoryPressure].into()),
+            memory_headroom: most,
+            memory_used: vec![(u32::MAX, 1 << 15); crate::advert::SIZES_NAMED_MAX],
             platform: Some("linux/loongarch64".to_owned()),
             pools: (0..POOLS_MAX).map(pool).collect(),
             disk: Some(Disk { free: u64::MAX, all: u64::MAX }),

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::task_end::{HINT, LastRestart, TaskEnd};
+pub use self::task_end::{HINT, LastRestart, Relapses, Shortage, TaskEnd};
 use crate::codec::{self, CodecError, blob};
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::health::{Concern, Health, HealthState};

@@ -78,6 +78,8 @@ pub enum Kind {
     AlertState,
     /// The syslog server that receives the output of tasks.
     Syslog,
+    /// The [`ClusterSettings`](crate::settings::ClusterSettings).
+    Settings,
 }
 
 impl Kind {
@@ -107,6 +109,7 @@ impl Kind {
             Self::Alert => "alert",
             Self::AlertState => "alert-state",
             Self::Syslog => "syslog",
+            Self::Settings => "settings",
         }
     }
 

@@ -35,6 +35,7 @@ impl Cluster {
 
     /// How far most members' clocks are ahead of this one, in milliseconds, where that is odd.
     pub(crate) fn clock_is_off(&self) -> Option<i64> {
+        self.clocks.iter().find(|(_, (ahead, _))| ahead.saturating_abs() > CLOCK_ODD_MS)?;
         let alive = self.alive();
         let clocks = self.clocks.iter().filter(|(node, _)| alive.contains(node));
         let mut clocks: Vec<_> = clocks.map(|(_, clock)| *clock).collect();

@@ -11,8 +11,13 @@ use std::time::Duration;
 use gossip_core::by_node::ByNode;
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
+use gossip_core::settings::ClusterSettings;
 
-/// Silence after which a node's work is tendered anew (DESIGN section 5).
+use super::flaps::Flaps;
+use super::isolation::Isolation;
+use crate::scheduler::election::SILENT_AFTER;
+
+/// The default and the least silence after which a node is lost.
 pub const LOST_AFTER: Duration = Duration::from_secs(5);
 
 /// How long the first word of a member may take that was learned of from its card. Where many join
@@ -29,8 +34,16 @@ pub const AWAY_MAX: Duration = Duration::from_secs(60);
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// When each other node was last heard.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Liveness {
+    me: NodeId,
+    settings: ClusterSettings,
+    flaps: Flaps,
+    isolation: Isolation,
+    /// When this host was last seen without a carrier.
+    link_down_at: Option<Moment>,
+    /// The peers whose agents have started since they were last heard.
+    restarted: BTreeSet<NodeId>,
     heard: ByNode<Moment>,
     /// Since when, and until when.
     excused: BTreeMap<NodeId, (Moment, Moment)>,
@@ -45,22 +58,52 @@ pub struct Liveness {
 /// A change of opinion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Silent for [`LOST_AFTER`].
+    /// Silent for too long.
     Lost(NodeId),
     /// Heard again.
     Back(NodeId),
+    /// This node was isolated, and has waited long enough for it.
+    GivenUp(NodeId),
 }
 
 impl Liveness {
     /// Goes on from when these were heard.
-    pub fn new(heard: ByNode<Moment>) -> Self {
-        Self { heard, ..Self::default() }
+    pub fn new(me: NodeId, heard: ByNode<Moment>, settings: ClusterSettings) -> Self {
+        Self {
+            me,
+            settings,
+            flaps: Flaps::default(),
+            isolation: Isolation::default(),
+            link_down_at: None,
+            restarted: BTreeSet::new(),
+            heard,
+            excused: BTreeMap::new(),
+            unheard: BTreeSet::new(),
+            lost: BTreeMap::new(),
+            stepped: None,
+            back: Moment::default(),
+        }
+    }
+
+    pub(super) fn configure(&mut self, settings: ClusterSettings) {
+        self.settings = settings;
+    }
+
+    pub(super) fn note_link_down(&mut self, now: Moment) {
+        self.link_down_at = Some(now);
+    }
+
+    /// A node whose agent has restarted was really gone, and its link is not to blame.
+    pub(super) fn note_restart(&mut self, node: NodeId) {
+        self.flaps.forget(&node);
+        self.restarted.insert(node);
     }
 
     /// Starts to watch a node, as if it had just been heard.
     pub fn watch(&mut self, node: NodeId, now: Moment) {
         if !self.heard.contains(&node) {
             self.heard.insert(node, now);
+            self.restarted.insert(node);
         }
     }
 
@@ -78,6 +121,9 @@ impl Liveness {
         self.heard.remove(node);
         self.excused.remove(node);
         self.lost.remove(node);
+        self.restarted.remove(node);
+        self.flaps.forget(node);
+        self.isolation.release(node);
     }
 
     /// `node` said that it will be silent for a while; answers whether that is news.
@@ -85,16 +131,27 @@ impl Liveness {
         self.excused.insert(node, (now, now + how_long.min(AWAY_MAX))).is_none()
     }
 
-    /// Who is excused, and silent for longer than `long`.
+    /// Who is not lost yet, but silent for longer than `long`.
     pub fn away(&self, long: Duration, now: Moment) -> impl Iterator<Item = NodeId> {
-        let is_away = move |node: &&NodeId| {
-            !self.is_lost(node) && self.silence(node, now).is_some_and(|silence| silence > long)
-        };
-        self.excused.keys().filter(is_away).copied()
+        let silent = self.heard.iter().filter(move |(_, heard)| now.since(**heard) > long);
+        silent
+            .map(|(node, _)| *node)
+            .filter(|node| !self.is_lost(node) && !self.unheard.contains(node))
     }
 
     /// A word from `node` arrived.
     pub fn hear(&mut self, node: NodeId, now: Moment) -> Option<Verdict> {
+        let outage = self.silence(&node, now).unwrap_or_default();
+        let (was_isolated, is_blameless) =
+            (self.isolation.end(now, outage), self.isolation.release(&node));
+        let is_explained = self.restarted.remove(&node) || self.excused.contains_key(&node);
+        if outage > self.settings.lost_after() && self.settings.flap_delay_s > 0 && !is_explained {
+            if !is_blameless {
+                self.flaps.record(node, now, outage);
+            } else if was_isolated {
+                self.flaps.record(self.me, now, outage);
+            }
+        }
         self.heard.insert(node, now);
         self.unheard.remove(&node);
         // What was said before it left may arrive after the farewell.
@@ -117,12 +174,43 @@ impl Liveness {
                 *heard = (*heard + gap).min(now);
             }
         }
-        for (node, heard) in self.heard.iter().filter(|(_, heard)| **heard + LOST_AFTER < now) {
-            if now >= self.lost_at(node, *heard) && !self.lost.contains_key(node) {
-                self.lost.insert(*node, now);
-                out.push(Verdict::Lost(*node));
-            }
+        let silent = self.heard.iter().filter(|(_, heard)| **heard + LOST_AFTER < now);
+        let due = silent
+            .filter(|(node, heard)| !self.is_lost(node) && now >= self.lost_at(node, **heard));
+        let due: Vec<_> = due.map(|(node, _)| *node).collect();
+        if !due.is_empty() {
+            self.check_isolation(now);
         }
+        self.lost.extend(due.iter().map(|node| (*node, now)));
+        out.extend(due.into_iter().map(Verdict::Lost));
+        out.extend(self.isolation.expire(now).map(Verdict::GivenUp));
+    }
+
+    /// Called when a peer is about to be declared lost.
+    fn check_isolation(&mut self, now: Moment) {
+        let expected = self
+            .heard
+            .iter()
+            .filter(|(node, _)| !self.is_lost(node) && !self.excused.contains_key(node));
+        let (peers, heard): (Vec<NodeId>, Vec<Moment>) =
+            expected.map(|(node, at)| (*node, *at)).unzip();
+        let Some(last) = heard.into_iter().max().filter(|last| now.since(*last) > SILENT_AFTER)
+        else {
+            return;
+        };
+        if peers.len() > 1 || self.link_down_at > Some(last) {
+            self.isolation.begin(&peers, now + self.settings.isolation_delay());
+        }
+    }
+
+    /// Whether this node suspects its own link, and so leaves that peer's work alone.
+    pub fn awaits(&self, node: &NodeId) -> bool {
+        self.isolation.awaits(node)
+    }
+
+    /// How many recent outages a node's link had. It may be this node.
+    pub fn flaps(&self, node: &NodeId, now: Moment) -> usize {
+        self.flaps.recent(node, now).count()
     }
 
     /// Since when this node has been listening without a pause.
@@ -143,11 +231,20 @@ impl Liveness {
     /// When somebody would be judged lost next.
     pub fn deadline(&self) -> Option<Moment> {
         let watched = self.heard.iter().filter(|(node, _)| !self.lost.contains_key(node));
-        watched.map(|(node, heard)| self.lost_at(node, *heard)).min()
+        watched
+            .map(|(node, heard)| self.lost_at(node, *heard))
+            .chain(self.isolation.deadline())
+            .min()
     }
 
     fn lost_at(&self, node: &NodeId, heard: Moment) -> Moment {
-        let patience = if self.unheard.contains(node) { FIRST_WORD } else { LOST_AFTER };
+        let outage = self.flaps.recent(node, heard).max().unwrap_or_default();
+        let patience = if self.unheard.contains(node) {
+            FIRST_WORD
+        } else {
+            (outage * 2).min(self.settings.flap_delay())
+        };
+        let patience = patience.max(self.settings.lost_after());
         let silent = heard + patience + Duration::from_millis(1);
         self.excused.get(node).map_or(silent, |(_, until)| silent.max(*until))
     }
@@ -166,7 +263,8 @@ mod tests {
     #[test]
     fn silence_loses_a_node_once_and_a_word_brings_it_back() {
         let node = NodeId::new([1; 32]);
-        let mut liveness = Liveness::default();
+        let mut liveness =
+            Liveness::new(NodeId::new([0; 32]), ByNode::default(), ClusterSettings::default());
         liveness.watch(node, Moment(0));
         for at in (1000..=5000).step_by(1000) {
             assert_eq!(step(&mut liveness, at), []);
@@ -179,8 +277,10 @@ mod tests {
 
     #[test]
     fn a_newcomer_has_longer_for_its_first_word_and_for_no_other() {
-        let ([quiet, heard], mut liveness) =
-            ([1, 2].map(|it| NodeId::new([it; 32])), Liveness::default());
+        let ([quiet, heard], mut liveness) = (
+            [1, 2].map(|it| NodeId::new([it; 32])),
+            Liveness::new(NodeId::new([0; 32]), ByNode::default(), ClusterSettings::default()),
+        );
         liveness.welcome(quiet, Moment(0));
         liveness.welcome(heard, Moment(0));
         liveness.hear(heard, Moment(0));
@@ -192,7 +292,8 @@ mod tests {
     #[test]
     fn an_announced_absence_is_excused_until_its_end_or_the_next_word() {
         let node = NodeId::new([1; 32]);
-        let mut liveness = Liveness::default();
+        let mut liveness =
+            Liveness::new(NodeId::new([0; 32]), ByNode::default(), ClusterSettings::default());
         liveness.watch(node, Moment(0));
         liveness.excuse(node, Moment(0), Duration::from_secs(3600));
         for at in (1000..60_000).step_by(1000) {
@@ -204,7 +305,8 @@ mod tests {
     #[test]
     fn a_node_that_was_away_accuses_nobody() {
         let node = NodeId::new([1; 32]);
-        let mut liveness = Liveness::default();
+        let mut liveness =
+            Liveness::new(NodeId::new([0; 32]), ByNode::default(), ClusterSettings::default());
         liveness.watch(node, Moment(0));
         assert_eq!(step(&mut liveness, 1000), []);
         assert_eq!(step(&mut liveness, 60_000), [], "59 s of them were our own pause");

@@ -26,8 +26,12 @@ impl Core {
             return;
         }
         self.hear(now, node);
+        let before: Vec<_> = self.cluster.conditions(&node).collect();
         if self.cluster.store_advert(now, node, advert) {
             self.poke(now);
+        }
+        if self.cluster.conditions(&node).ne(before) {
+            self.conditions_changed(now, node);
         }
     }
 

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::advert::{Advert, Details};
+use gossip_core::condition::NodeCondition;
+use gossip_core::fact::NodeCard;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Answer;
 use gossip_core::moment::{Moment, WallTime};
@@ -79,7 +81,7 @@ impl Core {
 
     /// What this node's advert says beside [`crate::effect::Effect::Publish`].
     pub fn details(&self) -> Details {
-        self.worker.bidding.details()
+        self.worker.bidding.details(&self.cluster)
     }
 
     /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
@@ -185,7 +187,40 @@ impl Core {
         self.cluster.is_lost(node)
     }
 
-    /// Whether a task no longer counts: its node is gone, or has lost its replicated volume.
+    /// Whether a node is lost, and this node may take over its work and its roles.
+    pub fn is_given_up(&self, node: &NodeId) -> bool {
+        self.cluster.is_given_up(node)
+    }
+
+    pub fn node_conditions(&self, node: &NodeId) -> impl Iterator<Item = NodeCondition> + use<'_> {
+        self.cluster.conditions(node)
+    }
+
+    /// Whether a peer's advert shows that it knows neither conditions nor the cluster's settings.
+    pub fn predates_settings(&self, node: &NodeId) -> bool {
+        self.cluster.predates_settings(node)
+    }
+
+    /// The fit ones of these nodes, or all if none is fit.
+    pub fn fittest(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        self.cluster.fittest(nodes)
+    }
+
+    /// The members among which to choose for a role that one node has at a time, by id.
+    pub fn role_candidates(&self, is_able: impl Fn(&NodeCard) -> bool) -> Vec<NodeId> {
+        let able =
+            self.state().nodes().filter(|(node, card)| is_able(card) && !self.is_given_up(node));
+        let mut nodes: Vec<_> = able.map(|(node, _)| *node).collect();
+        nodes.sort_unstable();
+        self.fittest(nodes)
+    }
+
+    /// How many recent outages a node's link had.
+    pub fn flaps(&self, node: &NodeId, now: Moment) -> usize {
+        self.cluster.liveness().flaps(node, now)
+    }
+
+    /// Whether a task no longer counts.
     pub fn is_claim_lost(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
         self.cluster.is_claim_lost(node, claim)
     }

@@ -64,9 +64,9 @@ impl Core {
         })
     }
 
-    /// Whether a replicated volume of another node's task has moved away from that node.
-    pub fn is_fenced(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
-        mirrors::is_fenced(&self.cluster, node, claim)
+    /// Whether a task's volume or its work has moved on, although its node cannot record that.
+    pub fn is_superseded(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
+        self.cluster.is_superseded(node, claim)
     }
 
     /// Whether the slot has volumes, and all are replicated.

@@ -72,9 +72,14 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
             let active_max =
                 if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
             if begins(view.cluster, now, job, due)
+                && (!forbids_retries(spec) || is_deciding_side(view.cluster))
                 && runs_of(view.cluster, job).filter(|(_, run)| !is_void(run)).count() < active_max
             {
-                let spec = schedule.run(*job, spec, due);
+                let mut spec = schedule.run(*job, spec, due);
+                if forbids_retries(&spec) {
+                    (spec.on_loss, spec.reruns, spec.heal) = (OnLoss::Wait, Some(0), None);
+                }
+                spec.heal = spec.heal.or(spec.implied_heal());
                 begin_run(view.cluster, now, (job, run), &spec, out);
             } else {
                 again = again.min(LOOK_SOON);
@@ -84,10 +89,29 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
     out.look_again(*job, now.moment + again);
 }
 
+/// Whether it is a CronJob with a `backoffLimit` of 0. Only its runs wait for a lost node, so that
+/// the schedule depends on no single one.
+fn forbids_retries(spec: &JobSpec) -> bool {
+    let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+    spec.pod().is_some()
+        && spec.on_loss == OnLoss::Replace
+        && spec.reruns.is_none()
+        && spec.reschedules.is_none()
+        && tasks.all(|task| task.restart.is_none())
+}
+
+/// True on at most one side of a partition: the larger one, or of two halves that with the lowest id.
+fn is_deciding_side(cluster: &Cluster) -> bool {
+    let alive = cluster.alive();
+    let gone: Vec<_> = cluster.others().filter(|node| !alive.contains(node)).collect();
+    alive.len() > gone.len() || (alive.len() == gone.len() && alive.first() < gone.iter().min())
+}
+
 /// Whether this node is to begin now what was due then.
 fn begins(cluster: &Cluster, now: Now, job: &JobId, due: WallTime) -> bool {
     let rank = rendezvous::rank(job.as_bytes(), &cluster.me(), &cluster.alive()) as u64;
-    let is_its_turn = now.wall.0 >= due.0.saturating_add(rank.saturating_mul(TURN_MS));
+    let is_its_turn = now.wall.0 >= due.0.saturating_add(rank.saturating_mul(TURN_MS))
+        && !cluster.others().any(|node| cluster.liveness().awaits(&node));
     let is_able = cluster.hindrance().is_none()
         && cluster.clock_is_off().is_none()
         && has_caught_up(cluster, now);

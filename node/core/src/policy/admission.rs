@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::id::JobId;
 use gossip_core::rendezvous;
-use gossip_core::spec::{JobSpec, OnLoss};
+use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 
 use super::quota;
 use crate::cluster::Cluster;
@@ -36,6 +36,13 @@ pub(crate) fn as_written(cluster: &Cluster, job: &JobId, spec: &JobSpec) -> Resu
         }
         if is_leased {
             spec.witnessed_by(before.witnesses.clone());
+        }
+        // Released agents wrote no policy for a batch job, and a changed spec would run it again.
+        if spec.kind == JobKind::Batch
+            && spec.schedule.is_none()
+            && *before == (JobSpec { version: before.version, heal: None, ..spec.clone() })
+        {
+            spec.heal = None;
         }
     } else if is_leased && cluster.has_met_nobody() {
         return Err(Reply::Busy);

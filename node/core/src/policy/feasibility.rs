@@ -12,7 +12,7 @@ use gossip_core::slot::{ClaimRank, Generation, SlotId};
 use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec};
 
 use super::rollout::does_the_same;
-use super::{eligibility, placer, priority, volumes};
+use super::{eligibility, placer, priority, sizing, volumes};
 use crate::cluster::Cluster;
 use crate::view::View;
 use crate::worker::bidder;
@@ -60,6 +60,8 @@ pub(crate) fn would_take(view: View<'_>, node: &NodeId, slot: &SlotId, group: &G
         *node == view.cluster.me() || view.cluster.adverts().get(node).is_some_and(|it| it.bidding);
     is_bidding
         && free(view, node).fits(&group.ask())
+        && sizing::headroom(view, node).unwrap_or(free(view, node).memory_bytes)
+            >= sizing::size(view, slot, group)
         && could_run(view, node, group)
         && bears(view.cluster, node, slot, group)
         && volumes::required_home(view.cluster, slot).is_none_or(|home| home == *node)
@@ -93,6 +95,7 @@ pub(crate) fn least_prices(view: View<'_>, group: &GroupSpec) -> Vec<(NodeId, u6
             bidder::price(group, (&used, &capacity), 0)
                 + fetching
                 + pressure_price(pressure)
+                + view.cluster.fitness_price(node)
                 + bidder::preference_price(group, node)
         })
     };

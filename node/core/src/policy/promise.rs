@@ -4,16 +4,17 @@
 //! They hold where the others have room, and what a copy needs is there.
 //!
 //! ```text
-//! the node says nothing ─LOST_AFTER, or its lease─▶ its copies are open ─MOVED_WITHIN─▶ they start
+//! the node says nothing ─lost after, or its lease─▶ its copies are open ─MOVED_WITHIN─▶ they start
 //! the network is whole again ─HEALED_WITHIN─▶ of two copies one was told to stop
 //! ```
 
 use std::time::Duration;
 
+use gossip_core::settings::ClusterSettings;
 use gossip_core::spec::{GroupSpec, Heal, JobKind, JobSpec, OnLoss};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::liveness::{AWAY_MAX, LOST_AFTER};
+use crate::cluster::liveness::AWAY_MAX;
 use crate::leases::lease::{LEASE_FOR, MARGIN};
 use crate::scheduler::driver::HEIR_DELAY;
 use crate::scheduler::election::SILENT_AFTER;
@@ -42,6 +43,12 @@ pub struct Promise {
     /// The longest that a copy is missing once its node is lost, in milliseconds. Without one it
     /// is until that node is back, or removed.
     pub gap_ms: Option<u64>,
+    /// The same if that node was falsely declared lost shortly before.
+    #[serde(default)]
+    pub flapping_gap_ms: Option<u64>,
+    /// The same if the only survivor has lost all its peers at once, or its link.
+    #[serde(default)]
+    pub isolated_gap_ms: Option<u64>,
     /// The longest that two of a copy run on after a split of the network is over, in
     /// milliseconds; while it lasts each side may run one. Without one there are never two.
     pub overlap_ms: Option<u64>,
@@ -55,7 +62,7 @@ pub struct Promise {
 
 impl Promise {
     /// What a job may count on.
-    pub fn of(spec: &JobSpec) -> Self {
+    pub fn of(spec: &JobSpec, settings: &ClusterSettings) -> Self {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let grace = spec.groups.iter().map(GroupSpec::grace_ms);
         // A copy that is told to stop runs on for its grace.
@@ -65,7 +72,7 @@ impl Promise {
             _ if spec.global => (None, None),
             OnLoss::Wait => (None, None),
             OnLoss::NeverTwice => (Some(LEASE_FOR + MARGIN * 2 + MOVED_WITHIN), None),
-            OnLoss::Replace => (Some(LOST_AFTER + MOVED_WITHIN), Some(overlap)),
+            OnLoss::Replace => (Some(settings.lost_after() + MOVED_WITHIN), Some(overlap)),
         };
         let unready = match spec.heal.or(spec.implied_heal()) {
             _ if overlap_ms.is_none() || spec.kind == JobKind::Batch => Duration::ZERO,
@@ -74,7 +81,39 @@ impl Promise {
         };
         let waits_for_volumes = spec.groups.iter().any(|it| spec.waits_for_volumes(it));
         let gap_ms = gap.filter(|_| !waits_for_volumes).map(ms);
-        Self { gap_ms, overlap_ms, unready_ms: ms(unready), waits_for_volumes }
+        // A lease ends at the same time in any case, and a lone node gets none.
+        let is_replaced = spec.on_loss == OnLoss::Replace;
+        let patience = if is_replaced {
+            settings.flap_delay().saturating_sub(settings.lost_after())
+        } else {
+            Duration::ZERO
+        };
+        let flapping_gap_ms = gap_ms.map(|gap| gap + ms(patience));
+        let isolated_gap_ms =
+            flapping_gap_ms.filter(|_| is_replaced).map(|gap| gap + ms(settings.isolation_delay()));
+        Self {
+            gap_ms,
+            flapping_gap_ms,
+            isolated_gap_ms,
+            overlap_ms,
+            unready_ms: ms(unready),
+            waits_for_volumes,
+        }
+    }
+
+    fn longer_gaps(&self, spec: &JobSpec) -> String {
+        let after_down = u64::try_from((AWAY_MAX + MOVED_WITHIN).as_millis()).ok();
+        let cases = [
+            (self.flapping_gap_ms, "if its link flapped before"),
+            (after_down, "after `starling down`"),
+            (self.isolated_gap_ms, "if all nodes but one are lost at once"),
+        ];
+        let longer = cases.into_iter().filter_map(|(gap, when)| {
+            (gap? > self.gap_ms? && spec.on_loss == OnLoss::Replace)
+                .then_some(format!("{} s {when}", gap?.div_ceil(1000)))
+        });
+        let text = longer.collect::<Vec<_>>().join(", ");
+        if text.is_empty() { text } else { format!(" ({text})") }
     }
 
     /// The same for people.
@@ -112,11 +151,7 @@ impl Promise {
         };
         let often = spec.reruns.filter(|most| *most > 0);
         let often = often.map_or_else(String::new, |most| format!(", at most {most} times"));
-        let is_waited_for = self.gap_ms.is_some() && spec.on_loss == OnLoss::Replace;
-        let away = is_waited_for.then(|| {
-            format!(" ({} s later after `starling down`)", (AWAY_MAX - LOST_AFTER).as_secs())
-        });
-        let away = away.unwrap_or_default();
+        let away = self.longer_gaps(spec);
         let files = if spec.may_leave_files() {
             ", without their files (`--on-loss wait` prevents that)"
         } else {
@@ -146,7 +181,7 @@ mod tests {
     fn what_may_be_doubled_moves_soonest_and_what_may_not_says_so() {
         let of = |on_loss| {
             let spec = JobSpec { on_loss, ..spec(100) };
-            let promise = Promise::of(&spec);
+            let promise = Promise::of(&spec, &ClusterSettings::default());
             (promise.gap_ms, promise.overlap_ms, promise.say(&spec))
         };
         let (gap, overlap, told) = of(OnLoss::Replace);

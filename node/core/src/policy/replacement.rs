@@ -12,9 +12,12 @@ use crate::view::View;
 
 /// How far an update of that job is; `None` while its spec is not known here.
 pub(crate) fn roll(cluster: &Cluster, job: &JobId) -> Option<Roll> {
+    let may_be_superseded =
+        |node: &NodeId| cluster.has_failed_disk(node) || cluster.state().mirrors().next().is_some();
     Roll::of(cluster.state(), job, |node| {
         let mut claims = cluster.state().held_by(node).filter(|claim| claim.slot.job == *job);
-        cluster.is_lost(node) || claims.any(|claim| cluster.is_claim_lost(node, claim))
+        cluster.is_lost(node)
+            || (may_be_superseded(node) && claims.any(|claim| cluster.is_superseded(node, claim)))
     })
 }
 
@@ -81,9 +84,9 @@ pub(crate) fn trial_of(
     Some(std::time::Duration::from_millis(ms))
 }
 
-/// Whether the job is a service whose original replicas stay after a partition.
+/// Whether the job keeps its original tasks after a partition.
 pub(crate) fn keeps_original(spec: &JobSpec) -> bool {
-    spec.kind == JobKind::Service && spec.heal == Some(Heal::Original)
+    spec.heal == Some(Heal::Original)
 }
 
 /// Whether of two claims for a slot the one stays. Of one generation that is for its spec to say,

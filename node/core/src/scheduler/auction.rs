@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::LOST_AFTER;
 use crate::effect::{Dice, Effect, Now};
 use crate::outbox::Outbox;
-use crate::policy::{feasibility, job_status, network, placer, quota, volumes};
+use crate::policy::{feasibility, job_status, network, placer, quota, sizing, volumes};
 use crate::view::View;
 
 use crate::policy::volumes::creation;
@@ -43,7 +43,12 @@ impl Scheduler {
         let (group, generation) = called.clone();
         let Some(spec) = cx.cluster.state().spec(&generation.spec) else { return };
         let width = creation::call_width(cx.view(self), now, job, spec, &group);
-        let lot = lot.take(width.min(array_offers::call_width(cx.cluster, spec))).collect();
+        let mut lot = lot.take(width.min(array_offers::call_width(cx.cluster, spec))).collect();
+        if let Some(group) =
+            spec.group(&group).filter(|_| !job_status::gathers(cx.cluster, job, spec))
+        {
+            sizing::keep_smallest(cx.cluster, *job, group, &mut lot);
+        }
         let indices = quota::within_quota(cx.view(self), job, spec, &group, lot);
         let slot = |index: &u32| SlotId { job: *job, group: group.clone(), index: *index };
         let lot: Vec<_> = indices.iter().map(slot).collect();
@@ -171,6 +176,12 @@ impl Scheduler {
         };
         let Some(job) = self.lines.asking().iter().find(running).copied() else { return };
         if let Heard::Answer(answer) = &mut heard {
+            if cx.cluster.has_failed_disk(&from)
+                && !placer::waits_for_lost(cx.cluster, &job)
+                && !job_status::is_leased(cx.cluster, &job)
+            {
+                answer.held.clear();
+            }
             // A node with a hung disk does not learn that its volume has moved.
             answer.held.retain(|(index, rank)| {
                 let mut claims = cx.cluster.state().held_by(&from);

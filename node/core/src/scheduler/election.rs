@@ -66,6 +66,7 @@ impl Scheduler {
         cluster.is_lost(node)
             || cluster.verdicts().cannot_answer(node)
             || self.silent.contains(node)
+            || cluster.has_failed_disk(node)
     }
 
     /// Heirs look after the jobs of those that fell silent.

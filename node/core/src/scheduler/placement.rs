@@ -38,7 +38,10 @@ impl Scheduler {
         job: &JobId,
         out: &mut Outbox,
     ) {
-        if cx.cluster.is_outcast() || cx.cluster.is_rescued() {
+        if cx.cluster.is_outcast()
+            || cx.cluster.is_rescued()
+            || cx.cluster.has_failed_disk(&cx.cluster.me())
+        {
             // Its tenders are nobody's: members place what is wanted.
             self.drives.remove(job);
             self.lines.leave(job);
@@ -161,7 +164,7 @@ impl Scheduler {
             && !seeks
             && spec.on_loss == OnLoss::Replace;
         let has_run =
-            |(slot, _): &(SlotId, Generation)| cluster.state().outcomes(slot).next().is_some();
+            |(slot, _): &(SlotId, Generation)| cluster.state().ranks(slot).next().is_some();
         if !is_plain || open.iter().any(has_run) {
             return (turn, alone);
         }
@@ -226,13 +229,19 @@ impl Scheduler {
             cx.cluster.state().spec_of(job).is_some_and(|(_, it)| it.update.starts_first)
                 && !waits
                 && !is_leased;
-        let is_drained = |slot: &SlotId| is_any && drain::awaits_replacement(cx.view(self), slot);
+        let is_awaited = |slot: &SlotId| {
+            cx.cluster.state().claims(slot).any(|(node, _)| cx.cluster.liveness().awaits(node))
+        };
+        let is_drained = |slot: &SlotId| {
+            is_any && !is_awaited(slot) && drain::awaits_replacement(cx.view(self), slot)
+        };
         let mut lacks_capacity = false;
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
                 && (!cx.allocations.is_claimed(cx.cluster, slot, only, counts)
                     || (starts_first
                         && !roll.goes_first(slot)
+                        && !is_awaited(slot)
                         && replacement::awaits_successor(cx.view(self), slot, &runs(slot)))
                     || (is_drained(slot) && {
                         let fits = drain::can_be_replaced(cx.view(self), slot);
@@ -322,7 +331,8 @@ fn counted_on(view: View<'_>, job: &JobId) -> impl Fn(&NodeId) -> bool + Copy {
     let (waits, is_leased) =
         (placer::waits_for_lost(view.cluster, job), job_status::is_leased(view.cluster, job));
     move |node| match is_leased {
+        _ if view.cluster.liveness().awaits(node) => true,
         true => !view.leases.has_lost_leases(view.cluster, node),
-        false => waits || !view.cluster.is_lost(node),
+        false => waits || !(view.cluster.is_lost(node) || view.cluster.has_failed_disk(node)),
     }
 }

@@ -18,7 +18,7 @@ use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{network, quota, volumes};
+use crate::policy::{network, quota, sizing, volumes};
 use crate::scheduler::auction;
 use crate::scheduler::tender::{Heard, Lot, Step, Tender};
 
@@ -90,8 +90,13 @@ impl View<'_> {
             }
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
+        if let Err(full) = sizing::narrow(self, &mut call, &question.spec, &[]) {
+            return declined(full);
+        }
         let mut answer =
             self.bidding.bidder().estimate(now, self.cluster.me(), &call, &question.spec);
+        let surcharge = sizing::surcharge(self, question.spec.group(&question.group));
+        answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(surcharge));
         self.bidding.price_volumes(self, &call, &question.spec, &mut answer.prices);
         if answer.decline.is_none() && left < asked {
             let namespace = &question.spec.namespace;

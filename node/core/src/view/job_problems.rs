@@ -13,9 +13,9 @@ use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
 
 use super::{TaskState, View};
 use crate::policy::rollout::does_the_same;
-use crate::policy::{dependencies, job_status, volumes};
+use crate::policy::{dependencies, job_status, placer, volumes};
 use crate::problems::{Code, Condition, PLANNED_WORK};
-use crate::worker::allocation::{STUCK_AFTER, streak_of};
+use crate::worker::allocation::{STUCK_AFTER, slow_crashes, streak_of};
 use crate::worker::sidecar::KEEPS_ENDING;
 
 /// Applications fail their readiness checks briefly, as under load.
@@ -32,7 +32,9 @@ fn condition(code: Code, (job, spec): (&JobId, &JobSpec), cause: String) -> Cond
         }
         _ => format!("`starling why {name}` shows each node's reason"),
     };
-    Condition::new(code, &name, cause, hint).of_job(*job, &spec.namespace)
+    Condition::new(code, &name, cause, hint)
+        .of_job(*job, &spec.namespace)
+        .in_project(spec.project())
 }
 
 /// A task's detail without its advice.
@@ -92,7 +94,7 @@ impl View<'_> {
         node: NodeId,
         claim: &Claim,
     ) -> Option<Condition> {
-        let streak = streak_of(claim, now);
+        let streak = streak_of(claim, now).max(slow_crashes(claim, now).unwrap_or(0));
         if streak < STUCK_AFTER && (claim.is_ready() || claim.paused) {
             return None;
         }
@@ -163,8 +165,20 @@ impl View<'_> {
             (&slot.job, spec),
             format!("{task} is not running: {why}"),
         )
-        .of_part(task);
+        .of_part(task)
+        .due_to(self.awaited_nodes(slot));
         Some(if is_planned { pending.after(PLANNED_WORK) } else { pending })
+    }
+
+    /// The nodes that had a slot's task, or without which it cannot be placed.
+    fn awaited_nodes(self, slot: &SlotId) -> Vec<String> {
+        let cluster = self.cluster;
+        let placer = placer::placer(cluster, &slot.job)
+            .filter(|_| placer::waits_for_lost(cluster, &slot.job));
+        let last_host = cluster.state().outcomes(slot).last().map(|(rank, _)| rank.node);
+        let hosts = cluster.state().claims(slot).map(|(node, _)| *node).chain(last_host);
+        let nodes = hosts.chain(volumes::awaited_home(cluster, slot)).chain(placer);
+        nodes.map(|node| cluster.node_name(&node)).collect()
     }
 
     fn why_open(self, spec: &JobSpec, slot: &SlotId) -> String {
@@ -193,7 +207,9 @@ impl View<'_> {
                 spec.reference(),
                 self.why_open(spec, &slot)
             );
-            condition(Code::JobWaiting, (job, spec), cause).of_part(slot.index.to_string())
+            condition(Code::JobWaiting, (job, spec), cause)
+                .of_part(slot.index.to_string())
+                .due_to(self.awaited_nodes(&slot))
         })
     }
 
@@ -236,6 +252,7 @@ impl View<'_> {
         Some(
             Condition::new(Code::TaskFailed, &name, cause, hint)
                 .of_job(*job, &spec.namespace)
+                .in_project(spec.project())
                 .since(at),
         )
     }

@@ -26,6 +26,8 @@ pub struct ReplicationView {
     /// The volume would fail over, but its jobs would not.
     #[serde(skip)]
     pub has_immovable_jobs: bool,
+    #[serde(skip)]
+    pub voters: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -162,5 +164,6 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         has_immovable_jobs,
         problems,
         awaits_image,
+        voters: report.voters.iter().copied().collect(),
     });
 }

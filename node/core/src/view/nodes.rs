@@ -47,9 +47,10 @@ impl View<'_> {
         let me = *id == self.cluster.me();
         let (free, details) = match self.cluster.advert_of(id).filter(|_| !self.cluster.is_lost(id))
         {
-            _ if me => {
-                (Some(self.bidding.bidder().ledger.free()), Some(self.bidding.details().into()))
-            }
+            _ if me => (
+                Some(self.bidding.bidder().ledger.free()),
+                Some(self.bidding.details(self.cluster).into()),
+            ),
             Some(advert) => (Some(advert.free), advert.details.clone()),
             None => (None, None),
         };

@@ -8,7 +8,7 @@ use gossip_core::slot::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{network, quota, volumes};
+use crate::policy::{network, quota, sizing, volumes};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,13 +36,14 @@ impl View<'_> {
             self.cluster.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
         let decline = at_all.or_else(|| {
             spec.groups.iter().find_map(|group| {
-                let open = group.indices().filter(|index| {
-                    let slot = SlotId { job: *job, group: group.name.clone(), index: *index };
+                let is_open = |index: u32| {
+                    let slot = SlotId { job: *job, group: group.name.clone(), index };
                     self.cluster
                         .state()
                         .claims(&slot)
                         .all(|(node, claim)| self.cluster.is_claim_lost(node, claim))
-                });
+                };
+                let open = group.indices().filter(|index| is_open(*index));
                 if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open) {
                     return Some(why);
                 }
@@ -58,6 +59,7 @@ impl View<'_> {
                 }
                 let over = quota::over_quota(self, job, spec, &group.name);
                 over.or_else(|| ledger.decline(&group.ask(), &group.gpus()))
+                    .or_else(|| sizing::fit(self, *job, group, is_open).err())
             })
         });
         let reason = decline

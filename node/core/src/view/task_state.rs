@@ -99,11 +99,18 @@ impl From<&LastRestart> for LastEnd {
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum EndCause {
     Exited,
-    Signalled { signal: i32 },
+    Signalled {
+        signal: i32,
+        /// Its node ran out of process ids.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        evicted: bool,
+    },
     OutOfMemory,
     LeaseExpired,
     TimedOut,
-    InitContainerFailed { container: String },
+    InitContainerFailed {
+        container: String,
+    },
     NotStarted,
     Stopped,
     Superseded,
@@ -115,7 +122,10 @@ impl From<&TaskEnd> for EndCause {
     fn from(end: &TaskEnd) -> Self {
         match end {
             TaskEnd::Exited { .. } => Self::Exited,
-            TaskEnd::Signalled { signal } => Self::Signalled { signal: *signal },
+            TaskEnd::Signalled { .. } if end.is_out_of_memory() => Self::OutOfMemory,
+            TaskEnd::Signalled { signal, evicted_for } => {
+                Self::Signalled { signal: *signal, evicted: evicted_for.is_some() }
+            }
             TaskEnd::OutOfMemory => Self::OutOfMemory,
             TaskEnd::Expired => Self::LeaseExpired,
             TaskEnd::TimedOut => Self::TimedOut,

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, LastRestart, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState, LastRestart, Relapses, TaskEnd};
 use gossip_core::health::{Concern, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::{Moment, WallTime};
@@ -132,6 +132,32 @@ pub fn streak_of(claim: &Claim, now: WallTime) -> u32 {
         None if matches!(claim.state, ClaimState::Waiting { .. }) => claim.restarts,
         None => 0,
     }
+}
+
+/// Failures that are further apart are unrelated.
+const RELAPSE_WITHIN_MS: u64 = 3_600_000;
+
+fn relapses(last: &LastRestart, next: &LastRestart) -> Option<Relapses> {
+    let interval_ms = next.at.0.checked_sub(last.at.0).filter(|ms| *ms <= RELAPSE_WITHIN_MS)?;
+    let has_failed =
+        |restart: &LastRestart| restart.end.is_failure() || restart.failed_check.is_some();
+    if next.streak > 1 || !has_failed(last) || !has_failed(next) {
+        return last.relapses;
+    }
+    let before = last.relapses.unwrap_or(Relapses { count: 0, interval_ms });
+    Some(Relapses {
+        count: before.count.saturating_add(1),
+        interval_ms: before.interval_ms.max(interval_ms),
+    })
+}
+
+/// How often a task has failed, if it is in a crash loop that is too slow to make a streak. The loop
+/// is over once the task has run twice as long as it did between those failures.
+pub fn slow_crashes(claim: &Claim, now: WallTime) -> Option<u32> {
+    let last = claim.last_restart.as_ref()?;
+    let Relapses { count, interval_ms } = last.relapses?;
+    let is_recent = now.0.abs_diff(last.at.0) <= interval_ms.saturating_mul(2);
+    Some(count.saturating_add(1)).filter(|crashes| *crashes >= STUCK_AFTER && is_recent)
 }
 
 /// One placement on this node.
@@ -349,7 +375,10 @@ impl Allocation {
         let check =
             self.claim.health.as_ref().filter(|check| check.state == HealthState::Unhealthy);
         let output = check.map(|check| check.output.as_str());
-        self.claim.last_restart = Some(LastRestart::new(end, at, self.streak, output).into());
+        let mut restart = LastRestart::new(end, at, self.streak, output);
+        restart.relapses =
+            self.claim.last_restart.as_ref().and_then(|last| relapses(last, &restart));
+        self.claim.last_restart = Some(restart.into());
     }
 
     /// The claim's state for the others.
@@ -387,7 +416,7 @@ mod tests {
     #[test]
     fn an_end_is_told_by_its_cause() {
         let mut it = allocation();
-        let killed = TaskEnd::Signalled { signal: 15 };
+        let killed = TaskEnd::signalled(15);
         assert_eq!(it.end(killed.clone()), killed);
         it.stop = Some(Cause::Unwanted);
         assert_eq!(it.end(killed.clone()), TaskEnd::Stopped);

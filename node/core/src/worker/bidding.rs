@@ -13,7 +13,7 @@ use gossip_core::constraint::Place;
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::labels::Labels;
 use gossip_core::moment::Moment;
-use gossip_core::resources::DEFAULT_ASK;
+use gossip_core::resources::{DEFAULT_ASK, Resources};
 use gossip_core::slot::{Epoch, Generation};
 use gossip_core::spec::JobSpec;
 
@@ -25,6 +25,7 @@ use super::allocations::Allocations;
 use super::bidder::{Bidder, Trust};
 use super::footprint::{Footprint, Tenant};
 use super::ledger::{AllocationId, Hold, Ledger};
+use super::memory::{Demand, Memory, MemoryUse};
 use super::stock::Stock;
 use crate::cluster::Cluster;
 use crate::core::Identity;
@@ -50,6 +51,7 @@ pub(crate) struct Bidding {
     draws: Draws,
     ways: Ways,
     given_back: GivenBack,
+    memory: Memory,
 }
 
 /// The other owners, as a step of [`Bidding`] reads them.
@@ -80,6 +82,7 @@ impl Bidding {
             draws: Draws::default(),
             ways: Ways::default(),
             given_back: GivenBack::default(),
+            memory: Memory::default(),
         }
     }
 
@@ -91,13 +94,30 @@ impl Bidding {
         &mut self.bidder.ledger
     }
 
-    /// The capacity that is kept for replacements and for jobs of higher priority.
-    pub(super) fn kept(&self, now: Moment) -> gossip_core::resources::Resources {
-        self.ways.total(now)
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    pub(crate) fn set_memory_use(&mut self, used: MemoryUse) {
+        self.memory.set(used);
+    }
+
+    /// See [`Details::memory_headroom`].
+    pub(crate) fn memory_headroom(&self) -> Option<u64> {
+        let ledger = &self.bidder.ledger;
+        Some(self.memory.headroom(ledger, Demand::Reserved))
+            .filter(|left| *left < ledger.free().memory_bytes)
+    }
+
+    /// The capacity that is kept for replacements and for jobs of higher priority, or that tasks use
+    /// beyond their reservations.
+    pub(super) fn kept(&self, now: Moment) -> Resources {
+        let excess = self.memory.excess(&self.bidder.ledger) >> 20 << 20;
+        self.ways.total(now).saturating_add(&Resources::new(0, excess))
     }
 
     /// What this node's advert says beside [`crate::effect::Effect::Publish`].
-    pub(crate) fn details(&self) -> Details {
+    pub(crate) fn details(&self, cluster: &Cluster) -> Details {
         let stock = &self.bidder.stock;
         Details {
             platform: Some([OS, ARCH].join("/")),
@@ -108,6 +128,9 @@ impl Bidding {
             round_trip_us: None,
             pressure: stock.pressure,
             problems: None,
+            conditions: cluster.stated_conditions(&cluster.me()).cloned(),
+            memory_headroom: self.memory_headroom(),
+            memory_used: self.memory.advertised(&self.bidder.ledger),
         }
     }
 
@@ -118,6 +141,7 @@ impl Bidding {
     /// Expires holds.
     pub(crate) fn tick(&mut self, now: Now) {
         self.bidder.ledger.lapse(now.moment);
+        self.memory.expire(now.moment, &self.bidder.ledger);
     }
 
     /// Releases the hold that `from` has under this epoch.

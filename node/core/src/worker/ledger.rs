@@ -168,6 +168,15 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn has_claim(&self, id: &AllocationId) -> bool {
+        self.claims.contains_key(id)
+    }
+
+    /// The claims that came of one auction.
+    pub(crate) fn claims_of(&self, epoch: Epoch) -> impl Iterator<Item = &AllocationId> {
+        self.claims.keys().filter(move |id| id.epoch == epoch)
+    }
+
     /// What an allocation has.
     pub fn claimed(&self, id: &AllocationId) -> Resources {
         self.claims.get(id).map(|claim| claim.it).unwrap_or_default()

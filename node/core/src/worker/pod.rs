@@ -77,7 +77,7 @@ pub(crate) enum Step {
 }
 
 fn exit_of(end: &TaskEnd) -> Exit {
-    if *end == TaskEnd::OutOfMemory { Exit::OutOfMemory } else { Exit::Code(end.exit_code()) }
+    if end.is_out_of_memory() { Exit::OutOfMemory } else { Exit::Code(end.exit_code()) }
 }
 
 impl Container {

@@ -24,6 +24,16 @@ pub struct LastRestart {
     /// The output of the health check, if that was failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_check: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relapses: Option<Relapses>,
+}
+
+/// The failures of a task that had run long enough, each time, to count as recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relapses {
+    pub count: u32,
+    /// The longest time between two of them.
+    pub interval_ms: u64,
 }
 
 impl LastRestart {
@@ -36,7 +46,7 @@ impl LastRestart {
         }
         let failed_check = failed_check
             .map(|output| output[..output.floor_char_boundary(OUTPUT_BYTES_KEPT)].to_owned());
-        Self { end, at, streak, failed_check }
+        Self { end, at, streak, failed_check, relapses: None }
     }
 }
 
@@ -59,10 +69,13 @@ pub enum TaskEnd {
         /// What the program returned.
         code: i32,
     },
-    /// By a signal that Starling did not send.
+    /// By a signal that was not part of a stop.
     Signalled {
         /// Its number.
         signal: i32,
+        /// Set if its node killed it. It is no variant, because released agents reject new ones.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        evicted_for: Option<Shortage>,
     },
     /// The kernel killed it: it, or what it is limited with, used all the memory it may.
     OutOfMemory,
@@ -97,7 +110,28 @@ pub enum TaskEnd {
     },
 }
 
+/// What a node can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Shortage {
+    Memory,
+    Pids,
+}
+
 impl TaskEnd {
+    pub fn signalled(signal: i32) -> Self {
+        Self::Signalled { signal, evicted_for: None }
+    }
+
+    pub fn evicted(shortage: Shortage) -> Self {
+        Self::Signalled { signal: 9, evicted_for: Some(shortage) }
+    }
+
+    /// Whether the kernel or its node killed it for lack of memory.
+    pub fn is_out_of_memory(&self) -> bool {
+        *self == Self::OutOfMemory || *self == Self::evicted(Shortage::Memory)
+    }
+
     /// Of a task that its node took and did not start.
     pub fn unstarted(reason: String) -> Self {
         Self::GivenBack { reason, rescheduled: false }
@@ -139,12 +173,17 @@ impl TaskEnd {
     pub fn exit_code(&self) -> i32 {
         match self {
             TaskEnd::Exited { code } | TaskEnd::NotStarted { code, .. } => *code,
-            TaskEnd::Signalled { signal } => 128 + signal,
+            TaskEnd::Signalled { signal, .. } => 128 + signal,
             TaskEnd::OutOfMemory => 137,
             TaskEnd::Expired | TaskEnd::TimedOut => 124,
             TaskEnd::Stopped | TaskEnd::Superseded => 143,
             TaskEnd::Lost { .. } | TaskEnd::GivenBack { .. } => 125,
         }
+    }
+
+    /// Whether the task itself failed.
+    pub fn is_failure(&self) -> bool {
+        self.is_final() && !self.is_success()
     }
 
     /// Whether it did what it was for.
@@ -178,7 +217,9 @@ impl std::fmt::Display for TaskEnd {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             TaskEnd::Exited { code } => write!(f, "exited with {code}"),
-            TaskEnd::Signalled { signal } => write!(f, "killed by signal {signal}"),
+            TaskEnd::Signalled { evicted_for: Some(Shortage::Memory), .. } => f.write_str("evicted: its node ran out of memory; look for a leak, or reserve more with --memory"),
+TaskEnd::Signalled { evicted_for: Some(Shortage::Pids), .. } => f.write_str("evicted: its node ran out of process ids, and it had the most; set --pids-limit"),
+TaskEnd::Signalled { signal, .. } => write!(f, "killed by signal {signal}"),
             TaskEnd::OutOfMemory => f.write_str("killed: out of memory; raise --memory"),
             TaskEnd::Expired => f.write_str("killed: its deadline passed"),
             TaskEnd::TimedOut => f.write_str("stopped at its --time-limit"),

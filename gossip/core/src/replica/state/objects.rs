@@ -11,6 +11,7 @@ use crate::mirror::{self, Mirror};
 use crate::namespace::{self, Policy};
 use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
 use crate::quota::Quota;
+use crate::settings::ClusterSettings;
 use crate::slot::Generation;
 use crate::spec::{JobKind, JobSpec};
 use crate::volume::VolumeSettings;
@@ -22,6 +23,7 @@ pub(super) struct Settings {
     volumes: BTreeMap<ObjectId, VolumeSettings>,
     policies: BTreeMap<ObjectId, (String, Policy)>,
     mirrors: BTreeMap<ObjectId, Mirror>,
+    cluster: BTreeMap<ObjectId, ClusterSettings>,
 }
 
 impl Settings {
@@ -45,6 +47,7 @@ impl Settings {
                     .find_map(|body| body.value())
                     .filter(|_| !has_deletion(object)),
             )
+            | replace(&mut self.cluster, id, bodies(Kind::Settings).find_map(|body| body.value()))
             | replace(&mut self.quotas, id, quota)
             | replace(&mut self.volumes, id, volume)
     }
@@ -122,6 +125,10 @@ impl State {
     pub fn volume_settings(&self, namespace: &str, name: &str) -> Option<&VolumeSettings> {
         let volumes = Some(&self.settings.volumes).filter(|all| !all.is_empty())?;
         volumes.get(&ObjectName::new(Kind::Volume, namespace, name).id())
+    }
+
+    pub fn cluster_settings(&self) -> ClusterSettings {
+        self.settings.cluster.values().next().copied().unwrap_or_default()
     }
 
     pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {

@@ -2,6 +2,8 @@
 
 mod adverts;
 pub(super) mod card;
+mod caution;
 mod disk_full;
 mod duplicate_key;
+mod fitness;
 mod membership;

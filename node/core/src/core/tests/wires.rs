@@ -203,7 +203,7 @@ impl Cluster {
                     self.mail.push_back((at, Input::Sidecar { id, name, start, end: None }));
                 }
                 Effect::StopSidecar { id, name, .. } => {
-                    let end = Some(TaskEnd::Signalled { signal: 15 });
+                    let end = Some(TaskEnd::signalled(15));
                     let start =
                         self.sidecars.remove(&(at, id.clone(), name.clone())).expect("runs");
                     self.late.push((at, Input::Sidecar { id, name, start, end }));
@@ -221,13 +221,14 @@ impl Cluster {
                     let begins = |(_, input): &(usize, Input)| matches!(input, Input::Started(late) if *late == id);
                     if !self.late.iter().any(begins) {
                         self.tasks.remove(&(at, id.clone()));
-                        let end = TaskEnd::Signalled { signal: 15 };
+                        let end = TaskEnd::signalled(15);
                         self.mail.push_back((at, Input::Ended { id, end }));
                     }
                 }
                 Effect::Publish { free, capacity, running, bidding } => {
                     let (log, next, number) = (self.logs[at], 0, self.now);
-                    let (wall, details) = (self.clock().wall, None);
+                    let (wall, details) =
+                        (self.clock().wall, Some(self.cores[at].details().into()));
                     let advert = Advert {
                         log,
                         next,

@@ -15,7 +15,7 @@ use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 
 use super::copies::{self, Volume};
 use crate::cluster::Cluster;
-use crate::policy::{eligibility, feasibility, job_status, placer};
+use crate::policy::{eligibility, feasibility, job_status, placer, sizing};
 use crate::view::View;
 
 const VOTERS: usize = 3;
@@ -45,6 +45,9 @@ pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<Stri
     let cause = match &leading.copy.error {
         _ if cluster.is_lost(&primary) || cluster.state().is_out(&primary) => format!(
             "is unreachable or removed; if no other copy takes over, see `starling volume promote {name}`"
+        ),
+        _ if cluster.has_failed_disk(&primary) => format!(
+            "has a hung or read-only disk; if no other copy takes over, turn it off and see `starling volume promote {name}`"
         ),
         _ if report.is_held => format!(
             "has paused it until the volume's other nodes reply; if they are gone, see `starling volume promote {name}`"
@@ -214,13 +217,16 @@ impl<'a> Companions<'a> {
             let placed =
                 self.cluster.state().claims_in(job, name).filter(|(at, _)| *at == node).count();
             let open = group.count.saturating_sub(placed.try_into().unwrap_or(u32::MAX));
-            sum.saturating_add(&group.ask().times(open))
+            let memory_bytes =
+                sizing::size(view, &SlotId { job, group: name.clone(), index: 1 }, group);
+            sum.saturating_add(&Resources { memory_bytes, ..group.ask() }.times(open))
         });
         let free = match *node == self.cluster.me() {
             true => view.bidding.bidder().ledger.unclaimed(),
             false => feasibility::free(view, node),
         };
         free.fits(&needed)
+            && sizing::headroom(view, node).is_none_or(|left| left >= needed.memory_bytes)
     }
 
     /// Why the jobs would not move if the primary were lost now, and one of `replicas` took over.

@@ -126,7 +126,9 @@ impl Allocations {
                     && !drain::is_replaced_first(cluster, node, other)
             })
         });
-        let others = others.filter(|(node, _)| **node != cluster.me() && !cluster.is_lost(node));
+        let others = others.filter(|(node, _)| {
+            **node != cluster.me() && !cluster.is_lost(node) && !cluster.has_failed_disk(node)
+        });
         let silence = others.filter_map(|(node, _)| cluster.silence(node, now.moment)).min();
         let has_files =
             silence.is_some() && self.by_id.get(id).is_some_and(|it| stays_for_files(cluster, it));
@@ -216,7 +218,7 @@ impl Allocations {
             let stays = stays && !seniority::is_yielding(now, it);
             it.claim.rank(me) == rank && stays && is_good
         });
-        if runs {
+        if runs && !cluster.has_failed_disk(&me) {
             // An answer to this node's own earlier probe must not stop both replicas.
             let own = self.by_id.values_mut().filter(|it| it.id.slot == slot);
             own.for_each(|it| it.probe = None);
@@ -310,10 +312,9 @@ fn has_come(now: Now, job: JobId, due: Option<Moment>, out: &mut Outbox) -> bool
 
 pub(super) fn better_claim(cluster: &Cluster, it: &Allocation) -> Option<ClaimRank> {
     let own = it.claim.rank(cluster.me());
-    let claims = cluster
-        .state()
-        .claims(&it.id.slot)
-        .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
+    let claims = cluster.state().claims(&it.id.slot).filter(|(node, claim)| {
+        !cluster.is_claim_lost(node, claim) && !cluster.has_failed_disk(node)
+    });
     let claims =
         claims.filter(|(node, claim)| **node != cluster.me() || claim.rank(cluster.me()) > own);
     // What its node lost has nothing that would be worth keeping, but for its files.

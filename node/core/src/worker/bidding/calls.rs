@@ -15,7 +15,7 @@ use super::{Bidding, BiddingContext, Called};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
-use crate::policy::{affinity, job_status, network, placer, priority, quota, volumes};
+use crate::policy::{affinity, job_status, network, placer, priority, quota, sizing, volumes};
 use crate::view::View;
 use crate::worker::allocations::drain;
 
@@ -47,7 +47,12 @@ impl Bidding {
         had: Had,
     ) -> Answer {
         match self.narrow(cx.view(self), now, from, &mut call, spec, &had) {
-            Ok(spec) => self.bid(cx, now, from, call, spec, had.held),
+            Ok((spec, size)) => {
+                if let Some(size) = size {
+                    self.memory.expect(now.moment, call.epoch, size);
+                }
+                self.bid(cx, now, from, call, spec, had.held)
+            }
             Err(why) => {
                 Answer { epoch: call.epoch, prices: vec![], decline: Some(why), held: had.held }
             }
@@ -55,6 +60,7 @@ impl Bidding {
     }
 
     /// Leaves in a call what this node may take if its ledger has room, or says why that is nothing.
+    /// Also returns the measured size of replacements.
     fn narrow(
         &self,
         view: View<'_>,
@@ -63,7 +69,7 @@ impl Bidding {
         call: &mut Call,
         spec: Result<JobSpec, String>,
         Had { held, stopping }: &Had,
-    ) -> Result<JobSpec, Decline> {
+    ) -> Result<(JobSpec, Option<u64>), Decline> {
         let not_bidding = |reason: &str| Err(Decline::NotBidding { reason: reason.to_owned() });
         if placer::waits_for_lost(view.cluster, &call.job)
             && placer::placer(view.cluster, &call.job) != Some(from)
@@ -116,7 +122,8 @@ impl Bidding {
             }
             most => call.indices.truncate(most.unwrap_or(usize::MAX)),
         }
-        Ok(spec)
+        let size = sizing::narrow(view, call, &spec, held)?;
+        Ok((spec, size))
     }
 
     fn bid(
@@ -129,6 +136,7 @@ impl Bidding {
         held: Vec<(u32, ClaimRank)>,
     ) -> Answer {
         let late = self.price_of_fetching_late(cx.cluster, &call, &spec)
+            + sizing::surcharge(cx.view(self), spec.group(&call.group))
             + first_slot(&call).map_or(0, |slot| affinity::price(cx.view(self), &spec, &slot));
         let mut answer = self.bidder.answer(now.moment, from, &call, &spec, held);
         answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(late));

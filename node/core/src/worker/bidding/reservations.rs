@@ -14,18 +14,19 @@ use gossip_core::id::JobId;
 use gossip_core::market::Call;
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
-use gossip_core::slot::GroupName;
+use gossip_core::slot::{GroupName, SlotId};
 use gossip_core::spec::{JobKind, JobSpec};
 
 use super::{Bidding, BiddingContext, calls};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::policy::preemption::{Crowd, GOES_WITHIN, Lesser};
-use crate::policy::{job_status, priority};
+use crate::policy::{job_status, priority, sizing};
 use crate::view::View;
 use crate::worker::allocation::Allocation;
 use crate::worker::footprint::Footprint;
 use crate::worker::ledger::{AllocationId, Ledger};
+use crate::worker::memory::Demand;
 
 /// How long room is kept once whatever made way is gone: the next tender takes a tenth of that.
 const KEPT_FOR: Duration = Duration::from_secs(2);
@@ -139,12 +140,40 @@ impl Bidding {
         });
         let free = self.spare(cx.view(self), &ledger, now.moment, call, priority);
         let gpus = free.gpus.min(ledger.free_for(&which).gpus);
-        let mut crowd = Crowd::new(Resources { gpus, ..free }, lesser.collect());
+        let mut crowd = Crowd::new(
+            Resources {
+                gpus,
+                memory_bytes: free.memory_bytes.saturating_sub(self.memory.excess(&ledger)),
+                ..free
+            },
+            lesser.collect(),
+        );
         let most = self.bidder.bound(&spec, &call.job, group).map_or(u64::MAX, |(most, _)| most);
         let ways = call.indices.iter().zip(0..most).map_while(|_| crowd.make_way(&each));
         let ways: Vec<_> = ways.collect();
         let count = u32::try_from(ways.len()).unwrap_or(u32::MAX);
-        if count == 0 {
+        // Nothing is stopped for a task that would still not fit into the memory.
+        let freed = ways.iter().flatten().map(|lesser| {
+            self.memory.used_by(&ledger, &lesser.it.slot).unwrap_or(lesser.takes.memory_bytes)
+        });
+        let slots = call.indices.iter().take(ways.len()).map(|index| SlotId {
+            job: call.job,
+            group: call.group.clone(),
+            index,
+        });
+        let needed = slots.map(|slot| sizing::size(cx.view(self), &slot, group)).max().unwrap_or(0);
+        let going = cx
+            .allocations
+            .all()
+            .values()
+            .filter(|own| goes(own))
+            .map(|own| ledger.claimed(&own.id).memory_bytes);
+        if count == 0
+            || freed
+                .chain(going)
+                .fold(self.memory.headroom(&ledger, Demand::Reserved), u64::saturating_add)
+                < needed
+        {
             return BTreeSet::new();
         }
         self.bidder.ledger = ledger;

@@ -264,6 +264,9 @@ impl Status {
     pub fn ended(self, end: &TaskEnd) -> Self {
         let (state, reason) = match end {
             TaskEnd::Exited { code: 0 } => (TaskState::Finished, None),
+            TaskEnd::Signalled { .. } if end.is_out_of_memory() => {
+                (TaskState::Failed, Some(Reason::ContainerLimitationMemory))
+            }
             TaskEnd::Exited { .. } | TaskEnd::Signalled { .. } => (TaskState::Failed, None),
             TaskEnd::OutOfMemory => (TaskState::Failed, Some(Reason::ContainerLimitationMemory)),
             TaskEnd::Expired | TaskEnd::TimedOut => {

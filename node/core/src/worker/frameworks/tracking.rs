@@ -317,7 +317,7 @@ impl Frameworks {
         let Some(id) = step.allocation(job).map(|it| it.id.clone()) else { return };
         let end = match state {
             TaskState::Finished => TaskEnd::Exited { code: 0 },
-            TaskState::Killed => TaskEnd::Signalled { signal: SIGTERM },
+            TaskState::Killed => TaskEnd::signalled(SIGTERM),
             _ if state.is_terminal() => TaskEnd::Exited { code: 1 },
             _ => return step.allocations.started(step.cx, step.now, &id, step.out),
         };
@@ -332,7 +332,7 @@ const SIGKILL: i32 = 9;
 fn wait_status(end: &TaskEnd) -> i32 {
     match end {
         TaskEnd::Exited { code } | TaskEnd::NotStarted { code, .. } => (code & 0xff) << 8,
-        TaskEnd::Signalled { signal } => *signal,
+        TaskEnd::Signalled { signal, .. } => *signal,
         _ => SIGKILL,
     }
 }

@@ -48,6 +48,7 @@ fn a_full_node_takes_nothing_on_and_its_tasks_run_on() {
     cluster.mail.push_back((0, Input::Room(Room::Enough)));
     cluster.ask(0, other(8));
     assert!(matches!(cluster.replies.last(), Some(Reply::NameTaken { .. })));
+    cluster.run(2500);
     assert!(cluster.cores[0].declines_all().is_none());
 }
 

@@ -44,6 +44,8 @@ fn whoever_is_alone_stops_and_goes_on_when_others_are_back() {
     cluster.dead = vec![0, 2];
     run(&mut cluster, 15_000);
     assert_eq!(cluster.places(), []);
+    // It tries to replace the others' tasks after the isolation delay.
+    run(&mut cluster, 60_000);
     let view = &cluster.cores[1].task_views(&job(), crate::view::Ended::Hidden);
     assert!(view.iter().any(|task| task.detail.contains("unreachable: n0, n2")), "{view:?}");
     cluster.dead.clear();

@@ -43,7 +43,7 @@ fn a_task_with_a_volume_waits_for_its_lost_node_until_that_is_removed() {
     let mut from_image = keeping(false);
     from_image.groups[0].tasks[0].has_image_volumes = true;
     for spec in [keeping(true), from_image, JobSpec { kind: JobKind::Batch, ..keeping(true) }] {
-        assert_eq!(Promise::of(&spec).gap_ms, None);
+        assert_eq!(Promise::of(&spec, &Default::default()).gap_ms, None);
         let mut cluster = on_second_node(spec);
         cluster.dead.push(1);
         cluster.run(20_000);

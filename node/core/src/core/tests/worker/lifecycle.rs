@@ -26,7 +26,7 @@ fn retried(most: Option<u32>) -> JobSpec {
 #[test]
 fn a_batch_task_with_a_rule_is_started_again_on_its_node_until_it_is_used_up() {
     let failed = TaskEnd::Exited { code: 3 };
-    let killed = TaskEnd::Signalled { signal: 9 };
+    let killed = TaskEnd::signalled(9);
     let well = TaskEnd::Exited { code: 0 };
     let never = TaskEnd::NotStarted { code: 127, reason: String::new() };
     // The most restarts, the ends one after the other, the restarts, and the job's exit code.

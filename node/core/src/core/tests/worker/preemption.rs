@@ -116,7 +116,7 @@ fn restarted(found: Found) -> Cluster {
 
 #[test]
 fn an_agent_that_starts_anew_takes_no_stop_for_an_end() {
-    let killed = Found::Ended(TaskEnd::Signalled { signal: 15 });
+    let killed = Found::Ended(TaskEnd::signalled(15));
     for (found, runs_again) in
         [(killed, true), (Found::Running, true), (Found::Ended(TaskEnd::Exited { code: 0 }), true)]
     {

@@ -273,7 +273,7 @@ fn who_takes_no_work_keeps_its_copy_until_it_does() {
     let waits = cluster.cores[0].job_view(&job()).expect("known").updating.expect("it is not over");
     assert!(waits.stuck && waits.waits_for.contains("not accepting work"), "{waits:?}");
     cluster.mail.push_back((0, Input::Room(Room::Enough)));
-    cluster.run(2000);
+    cluster.run(4000);
     assert_eq!(versions(&cluster), [Some(2); 3]);
 }
 
