@@ -311,6 +311,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Bundle { command } => bundle::run(command, client, out).await,
         Command::Status { check } => status::run(check, client, out).await,
         Command::Alert { command } => cluster::monitoring::alert(command, client, out).await,
+        Command::Cluster { command } => cluster::settings::run(command, client, out).await,
         Command::Syslog { command } => cluster::monitoring::syslog(command, client, out).await,
         Command::Why { job } => why::run(&job, client, out).await,
         Command::Conflicts => conflicts::run(client, out).await,

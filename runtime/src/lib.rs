@@ -55,7 +55,9 @@ mod order;
 mod overlay;
 mod pause;
 mod plan;
+mod pressure;
 mod proc;
+mod queued_log;
 mod record;
 mod refusal;
 mod removal;
@@ -104,6 +106,8 @@ pub use plan::{
     Cover, ExactStep, Facts, IdMap, IdRange, Kernel, MapWriter, Namespaces, Owners, Plan, PlanFlaw,
     Problem, Source, Special, Step, Tree, plan, vet,
 };
+pub use pressure::TaskGroup;
+pub use queued_log::QueuedLog;
 pub use record::RecordError;
 pub use refusal::{ControlError, LaunchError, RemoveError};
 pub use session::{

@@ -3,6 +3,7 @@
 pub(crate) mod events;
 pub(crate) mod flaws;
 pub(crate) mod stream;
+pub(crate) mod symptoms;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::events::Events;
+use self::symptoms::Symptoms;
 use crate::access::Principal;
 use crate::error::{ServiceError, no_room};
 use crate::store::Store;
@@ -32,6 +34,7 @@ pub(crate) struct Handles {
     pub(crate) gossip: Gossip,
     pub(crate) runtime: Runtime,
     pub(crate) events: Events,
+    pub(crate) symptoms: Arc<Symptoms>,
     pub(crate) facts: Facts,
     /// Owns what outlives a request, such as a log being followed.
     pub(crate) tasks: TaskTracker,
@@ -71,6 +74,10 @@ pub(crate) struct Facts {
     pub(crate) certificate: Option<String>,
     /// Where its mirror daemon listens, or why it cannot run one.
     pub(crate) mirror_listener: Result<std::net::SocketAddr, String>,
+    /// The value of `--reserved-memory`.
+    pub(crate) reserved_memory: Option<u64>,
+    /// The cap on the memory of all tasks when it started, if they have one.
+    pub(crate) memory_cap: Option<u64>,
     /// When it started.
     pub(crate) started: WallTime,
     /// What the host cannot do.
@@ -90,6 +97,7 @@ impl Agent {
             gossip,
             runtime,
             events: Events::open(&facts.data),
+            symptoms: Arc::default(),
             facts,
             tasks: TaskTracker::new(),
             stop,

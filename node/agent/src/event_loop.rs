@@ -40,6 +40,7 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::Facts;
+use crate::host::budget::{self, Share};
 use crate::host::clock::wall_now;
 use crate::host::launch::naming;
 use crate::host::launch::request::Here;
@@ -71,6 +72,8 @@ pub struct Options {
     pub capacity_cpu_milli: Option<u64>,
     /// Bytes of memory to offer; most of it if not said.
     pub capacity_memory: Option<u64>,
+    /// Bytes of memory that tasks must leave; 0 turns the protection of the host off.
+    pub reserved_memory: Option<u64>,
     /// Take jobs that could take this host over.
     pub trust_jobs: bool,
     /// Keep no copies of replicated volumes.
@@ -244,9 +247,12 @@ async fn start_behind(
     let support = probe(&runtime.runtime).await;
     let cgroups = host::cgroup_layout(&options.data);
     let gpus = host::gpus(options.cdi.clone()).await;
+    let load = runtime.runtime.host_load().filter(|_| options.reserved_memory != Some(0));
+    load.iter().try_for_each(|load| budget::check_reserve(load, options.reserved_memory))?;
+    let offered_memory = load.map(|load| host::offered_memory(load.memory.total));
     let capacity = Resources {
         cpu_milli: options.capacity_cpu_milli.unwrap_or_else(host::cpu_milli),
-        memory_bytes: options.capacity_memory.unwrap_or_else(host::memory_bytes),
+        memory_bytes: options.capacity_memory.or(offered_memory).unwrap_or_else(host::memory_bytes),
         gpus: u64::try_from(gpus.all.len()).unwrap_or(u64::MAX),
     };
     let volumes =
@@ -336,6 +342,8 @@ async fn start_behind(
         addresses,
         certificate: tcp.certificate.clone(),
         listeners: tcp.addresses.clone(),
+        reserved_memory: options.reserved_memory,
+        memory_cap: load.map(|load| Share::of_memory(&load, options.reserved_memory).cap),
         started: wall_now(),
         warnings,
     };

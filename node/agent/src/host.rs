@@ -1,5 +1,6 @@
 //! This host: what it has, its clocks, systemd, and the launches of its runtime.
 
+pub(crate) mod budget;
 pub mod clock;
 pub(crate) mod grants;
 pub mod launch;
@@ -45,7 +46,10 @@ pub(crate) fn cpu_milli() -> u64 {
 
 /// Memory to offer: all but a tenth.
 pub(crate) fn memory_bytes() -> u64 {
-    let total = usage::memory("MemTotal:").unwrap_or(MEMORY_UNKNOWN);
+    offered_memory(usage::memory("MemTotal:").unwrap_or(MEMORY_UNKNOWN))
+}
+
+pub(crate) fn offered_memory(total: u64) -> u64 {
     total / 100 * (100 - MEMORY_KEPT_PERCENT)
 }
 
@@ -154,6 +158,11 @@ pub(crate) fn warnings(layout: &Layout) -> Vec<String> {
                 .to_owned(),
         );
     }
+    let enforced = layout.enforces();
+    let uncapped = [("memory", enforced.memory), ("process ids", enforced.pids)];
+    let uncapped: Vec<_> =
+        uncapped.iter().filter(|(_, limit)| !limit.holds()).map(|(name, _)| *name).collect();
+    warnings.extend(uncapped.first().map(|_| format!("tasks are neither capped nor evicted when they use up this host's {}; see `starling doctor`", uncapped.join(" or "))));
     warnings.extend(doctor::logout_warning(layout, &GROUND).filter(|_| !GROUND.lingers()));
     warnings
 }

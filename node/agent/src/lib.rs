@@ -8,6 +8,7 @@ mod backups;
 pub mod containers;
 pub mod error;
 pub mod event_loop;
+mod fitness;
 pub mod frameworks;
 pub mod host;
 pub mod images;

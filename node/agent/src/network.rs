@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
 use axum::routing::post;
+use gossip_core::condition::NodeCondition;
 use gossip_core::container::IngressPort;
 use gossip_core::id::ContentHash;
 use gossip_core::moment::WallTime;
@@ -324,6 +325,14 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         }
         None => Vec::new(),
     };
+    let count = |code| faults.iter().filter(|fault| fault.problem().code == code).count();
+    let (symptoms, blocked) = (&manager.agent.symptoms, count(Code::TunnelDown));
+    // Both ends see a broken tunnel. The one that reaches few of its peers is at fault.
+    symptoms.set(
+        NodeCondition::TunnelDown,
+        blocked > 0 && 2 * blocked > manager.agent.gossip.peers().len(),
+    );
+    symptoms.set(NodeCondition::PortClosed, count(Code::PortTaken) > 0);
     {
         let mut seen = locked(&hub.seen);
         let is_new = |warning: &&str| seen.faults.iter().all(|old| old.warning() != Some(warning));

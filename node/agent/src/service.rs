@@ -20,6 +20,7 @@ mod nodes;
 mod operators;
 mod quotas;
 pub mod sessions;
+mod settings;
 
 use std::sync::Arc;
 

@@ -153,6 +153,8 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     spec.groups.iter_mut().for_each(|group| group.order.clear());
     // Format 20 agents did not record this. A batch job that they stored must not run again for it.
     spec.abandons_volumes &= spec.kind == JobKind::Service || spec.schedule.is_some();
+    // Nor did released agents record `replacement` for a batch job.
+    spec.heal = spec.heal.filter(|_| spec.kind == JobKind::Service || spec.schedule.is_some());
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         (task.attached, task.has_image_volumes) = (false, false);

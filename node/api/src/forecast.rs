@@ -124,7 +124,7 @@ mod tests {
             successors: None,
             declines: vec![("h3".to_owned(), "cpu 1 < 4".to_owned())],
             unknown: vec![("h4".to_owned(), "silent for 9s".to_owned())],
-            promise: Promise::of(&spec),
+            promise: Promise::of(&spec, &Default::default()),
         };
         let all = forecast(0).say(&spec);
         assert_eq!(all.len(), 2, "{all:?}");

@@ -5,6 +5,7 @@
 //! with one `Failure`, whatever the route.
 
 pub mod monitoring;
+pub mod settings;
 
 use std::collections::BTreeMap;
 

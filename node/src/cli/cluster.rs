@@ -15,6 +15,7 @@ pub(crate) mod objects;
 pub(crate) mod operator;
 pub(crate) mod quota;
 pub(crate) mod reservation;
+pub(crate) mod settings;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod ui;

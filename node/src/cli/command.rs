@@ -281,6 +281,12 @@ pub(super) enum Command {
         #[arg(long)]
         check: bool,
     },
+    /// Show or change how quickly the cluster replaces the tasks of a lost node
+    #[command(subcommand_required = true, after_help = super::cluster::settings::ABOUT)]
+    Cluster {
+        #[command(subcommand)]
+        command: super::cluster::settings::ClusterCommand,
+    },
     /// Send problems to a webhook, ntfy, Slack or Alertmanager
     #[command(subcommand_required = true, after_help = monitoring::ABOUT_ALERT)]
     Alert {

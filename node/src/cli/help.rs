@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "status",
             "ui",
             "events",
+            "cluster",
             "alert",
             "syslog",
             "namespace",

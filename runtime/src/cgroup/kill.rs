@@ -93,6 +93,16 @@ impl Slot {
         }
     }
 
+    pub(crate) fn processes(&self) -> Vec<i32> {
+        self.tracked().and_then(Group::processes).unwrap_or_default()
+    }
+
+    /// Kills the present processes of a slot that is in use. Its supervisor kills those forked
+    /// meanwhile. It would not know that [`Self::kill`] forbids births.
+    pub(crate) fn kill_members(&self) -> Result<(), CgroupError> {
+        strike(self.tracked()?).map(drop)
+    }
+
     /// Kills where the kernel cannot kill a group.
     pub(super) fn kill_one_by_one(&self, until: Instant) -> Result<bool, CgroupError> {
         if self.is_empty()? {

@@ -106,6 +106,10 @@ fn find<'a>(
     }
     let groups = groups.procs().map_err(|error| unjoined(error.into()))?;
     announce(dir.as_fd(), &task)?;
+    // The session inherits the task's OOM score. This supervisor takes no further order.
+    if let Ok(score) = std::fs::read(format!("/proc/{}/oom_score_adj", mark.pid)) {
+        let _not_permitted = std::fs::write("/proc/self/oom_score_adj", score);
+    }
     Ok(Site { dir, launch, task, mark, groups, facts, null })
 }
 

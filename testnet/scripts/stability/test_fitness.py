@@ -12,7 +12,7 @@ from ..network.floating import ADDRESS, holders, only_holder
 from ..network.lab import dropping
 from ..operations import faults
 from ..operations.receivers import recorder
-from ..operations.steps import on, wait_for_problem
+from ..operations.steps import on, problems, wait_for_problem
 from ..replication.disks import copies_hung
 from ..volumes.steps import eventually
 from .steps import (
@@ -149,11 +149,9 @@ def start_stateless_and_stateful(cluster, host):
             wait_until_running(cluster, job, host)
 
 
-def expect_evacuated(cluster, holder, other, condition):
-    wait_for_condition(other, holder, condition)
+def expect_evacuated(cluster, holder, other):
     wait_until("the replacement", lambda: set(other.running_on("web")) - {holder.name})
     expect_address_to_leave(cluster, holder)
-    wait_for_problem(other, condition.replace("-", "_"), holder.name)
     assert set(other.running_on("db")) <= {holder.name}
 
 
@@ -161,7 +159,9 @@ def expect_evacuated(cluster, holder, other, condition):
 def test_hung_disk(cluster, holder, other):
     start_stateless_and_stateful(cluster, holder)
     with copies_hung(cluster, holder):
-        expect_evacuated(cluster, holder, other, "disk-hung")
+        wait_for_condition(other, holder, "disk-hung")
+        expect_evacuated(cluster, holder, other)
+        wait_for_problem(other, "disk_hung", holder.name)
     eventually("hosts that run the service", lambda: len(sleepers(cluster, 1001)), 1)
 
 
@@ -171,7 +171,10 @@ def test_read_only_disk(cluster, holder, other):
     assert holder.mounted_disk()
     # ext4 does the same after an error. Open files prevent a plain `remount,ro`.
     run(*holder.prefix, "mount", "-o", "remount,abort", holder.disk)
-    expect_evacuated(cluster, holder, other, "disk-read-only")
+    expect_evacuated(cluster, holder, other)
+    # The agent exits if it has to write to its journal.
+    causes = {("disk_read_only", holder.name), ("node_lost", holder.name)}
+    wait_until("a report", lambda: causes & {(it["code"], it["subject"]) for it in problems(other)})
     holder.power_off()
 
 

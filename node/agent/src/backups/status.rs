@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
@@ -73,14 +74,14 @@ impl Status {
     }
 }
 
-/// The node with the repository, or else the first reachable one.
+/// The node with the repository, or else the first fit one.
 pub(super) fn coordinator(core: &Core) -> NodeId {
     let Status { running, node: home, .. } = Status::of(core).unwrap_or_default();
-    let able =
-        core.state().nodes().filter(|(node, card)| card.level >= RETENTION && !core.is_lost(node));
-    able.map(|(node, _)| *node)
-        .min_by_key(|node| (Some(*node) != running, Some(*node) != home, *node))
-        .unwrap_or(core.me())
+    let is_present = |node: &NodeId| core.state().node(node).is_some() && !core.is_given_up(node);
+    let can_finish =
+        |node: &NodeId| !core.node_conditions(node).any(NodeCondition::is_disk_failure);
+    let bound = running.filter(can_finish).into_iter().chain(home).filter(is_present);
+    bound.chain(core.role_candidates(|card| card.level >= RETENTION)).next().unwrap_or(core.me())
 }
 
 pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {

@@ -46,7 +46,7 @@ use super::{Ready, wiring};
 use crate::agent::flaws::Flaws;
 use crate::agent::{Agent, Facts};
 use crate::host::clock::wall_now;
-use crate::host::launch::naming;
+
 use crate::host::launch::request::Here;
 use crate::host::launch::storage::Storage;
 use crate::host::systemd;
@@ -238,6 +238,7 @@ impl Running {
             running.begin_probes((id, None));
         }
         running.adopt_sidecars(parts.sidecars);
+        running.runtime.active_tasks().into_iter().for_each(|task| running.set_oom_score(task));
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
             tracing::warn!(task = %orphan, "stopping an unclaimed task");
@@ -444,20 +445,6 @@ impl Running {
             }
         }
         self.send_appends();
-    }
-
-    fn runtime_event(&mut self, event: runtime::Event) -> Vec<Input> {
-        match event {
-            // The launch itself says so.
-            runtime::Event::Started { .. } => Vec::new(),
-            runtime::Event::Ended { id, end } => {
-                let end = naming::task_end(&end);
-                match self.tasks.get(&id) {
-                    Some(id) => vec![Input::Ended { id: id.clone(), end }],
-                    None => self.sidecar_ended(&id, end).into_iter().collect(),
-                }
-            }
-        }
     }
 
     fn done(&mut self, done: Result<Done, tokio::task::JoinError>) -> Vec<Input> {

@@ -87,6 +87,7 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
         parts.agent.stop.clone().run_until_cancelled_owned(Box::pin(parts.alerts.clone().run())),
     );
     tracker.spawn(parts.syslog.clone().run());
+    crate::fitness::start(&parts.agent);
     objects::start(&parts.agent);
     tracker.spawn(images::keep(parts.images.clone()));
     tracker.spawn(images::standby::run(parts.images.clone()));

@@ -69,9 +69,9 @@ fn see(core: &Core) -> Seen {
         .map(|(id, it)| (id, is_gone(&it.session.gateway), it))
         .map(|(id, gone, it)| (id, it, gone));
     let (lost, alive): (Vec<_>, Vec<_>) = core.state().nodes().partition(|(node, _)| is_gone(node));
-    let first = alive.iter().find(|(_, card)| card.level >= gossip_core::fact::OBJECTS);
+    let able = core.role_candidates(|card| card.level >= gossip_core::fact::OBJECTS);
     let has_majority = alive.len() > lost.len();
-    let is_deputy = has_majority && first.is_some_and(|it| *it.0 == core.me());
+    let is_deputy = has_majority && able.first() == Some(&core.me());
     Seen { all: all.collect(), has_majority, is_deputy }
 }
 

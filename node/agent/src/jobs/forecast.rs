@@ -77,10 +77,15 @@ pub(crate) async fn predict(
         .store
         .look(move |core, now| {
             let before = core.state().spec_of(&job).map(|(_, spec)| spec.clone());
-            (core.vetted(&job, &wanted), before, core.node_views(now.moment))
+            let settings = core.state().cluster_settings();
+            (
+                core.vetted(&job, &wanted).map(|spec| Promise::of(&spec, &settings)),
+                before,
+                core.node_views(now.moment),
+            )
         })
         .await?;
-    let promise = Promise::of(&vetted.map_err(|reply| refusal(&reply))?);
+    let promise = vetted.map_err(|reply| refusal(&reply))?;
     let (declines, unknown) = (Vec::new(), Vec::new());
     let mut forecast =
         Forecast { places: BTreeMap::new(), open: 0, successors: None, declines, unknown, promise };

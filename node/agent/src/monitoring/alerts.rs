@@ -10,6 +10,8 @@ mod delivery;
 mod payload;
 mod queue;
 mod sender;
+mod silence;
+pub(super) mod test_message;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -87,10 +89,13 @@ fn candidates(core: &Core) -> Vec<NodeId> {
     all
 }
 
-/// The node that the queue names if it is reachable, or else the first candidate.
+/// The node that the queue names if it is reachable and fit, or else the first fit candidate.
 fn sender(core: &Core, queues: &[(Generation, Queue)]) -> Option<NodeId> {
     let is_named = |node: &NodeId| queues.iter().any(|(_, queue)| queue.sender == Some(*node));
-    candidates(core).into_iter().min_by_key(|node| !is_named(node))
+    // An unfit node may be the only one that can deliver.
+    let is_searching = queues.iter().any(|(_, queue)| queue.handovers > 0);
+    let able = if is_searching { candidates(core) } else { core.fittest(candidates(core)) };
+    able.into_iter().min_by_key(|node| !is_named(node))
 }
 
 /// The candidate after this node.
@@ -116,6 +121,11 @@ pub(super) fn undelivered(core: &Core) -> Vec<Condition> {
 
 pub(super) async fn local(State(alerts): State<Alerts>) -> Json<Option<Queue>> {
     Json(locked(&alerts.queue).clone())
+}
+
+fn no_such_alert(name: &str) -> ServiceError {
+    let complaint = Complaint::new("no_such_alert", format!("there is no alert receiver {name:?}"));
+    ServiceError::new(ErrorKind::NotFound, complaint.hint("`starling alert ls` lists them"))
 }
 
 impl Alerts {
@@ -168,10 +178,7 @@ impl Alerts {
     ) -> Result<Accepted, ServiceError> {
         let object = self.object(&name).await?;
         if !object.exists() {
-            let complaint =
-                Complaint::new("no_such_alert", format!("there is no alert receiver {name:?}"))
-                    .hint("`starling alert ls` lists them");
-            return Err(ServiceError::new(ErrorKind::NotFound, complaint));
+            return Err(no_such_alert(&name));
         }
         let mut commit = Commit::default();
         object.stage(None, &mut commit)?;
@@ -195,6 +202,8 @@ impl Alerts {
             tokio::time::timeout(ASK_SENDER_FOR, asked).await.ok().and_then(Result::ok).flatten()
         };
         let queue = live.or(stored).unwrap_or_default();
+        let silenced_until =
+            self.agent.store.look(|core, now| silence::until(core, now.wall)).await?;
         let view = |(name, value): (String, StoredValue)| {
             let receiver = decrypt(&value, &self.agent.facts.key);
             let Progress { dropped, last_delivery, error, .. } =
@@ -208,6 +217,7 @@ impl Alerts {
                     .to_owned(),
                 interval_s: receiver.and_then(|receiver| receiver.interval_s),
                 sender: sender.clone(),
+                silenced_until: silenced_until.map(|time| time.0),
                 queued: queue.waiting(&name).count() as u64,
                 dropped,
                 last_delivery: last_delivery.map(|time| time.0),

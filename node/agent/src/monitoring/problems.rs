@@ -161,7 +161,9 @@ impl Problems {
         let mut reports = locked(&self.reports);
         all.extend(reports.others.values().flat_map(|(_, problems)| problems).chain(&own).cloned());
         (reports.own_digest, reports.own) = (digest(&own), own);
-        Ok(Observed { problems: problems::merge(all), host, cluster })
+        let mut problems = problems::merge(all);
+        problems::attribute(&mut problems, &cluster);
+        Ok(Observed { problems, host, cluster })
     }
 
     /// Runs until the agent stops.

@@ -114,13 +114,16 @@ pub(super) fn routes(core: &Core) -> impl Iterator<Item = (&JobSpec, &Route)> {
 
 /// Each host name with this node's rank for it and its stored certificate.
 fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
-    let (state, mut all) = (core.state(), BTreeMap::new());
+    let mut all = BTreeMap::new();
     for (_, route) in routes(core) {
         if route.tls == Some(Tls::Acme) && !all.contains_key(&route.host) {
-            let alive =
-                state.nodes().filter(|(node, card)| card.overlay.is_some() && !core.is_lost(node));
+            let able = core.role_candidates(|card| card.overlay.is_some());
             // One ranking for all names, so that one node creates the account.
-            let rank = rendezvous::rank(b"acme", &core.me(), alive.map(|(node, _)| node));
+            let rank = if able.contains(&core.me()) {
+                rendezvous::rank(b"acme", &core.me(), &able)
+            } else {
+                able.len()
+            };
             all.insert(route.host.clone(), (rank, stored(core, &certificate_object(&route.host))));
         }
     }

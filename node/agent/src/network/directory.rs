@@ -221,7 +221,7 @@ pub(super) fn replicas(
 ) -> BTreeMap<JobId, Vec<Replica>> {
     let (state, me) = (core.state(), core.me());
     let others =
-        state.all_claims().filter(|(node, claim)| **node != me && !core.is_fenced(node, claim));
+        state.all_claims().filter(|(node, claim)| **node != me && !core.is_superseded(node, claim));
     let mut all = BTreeMap::<JobId, Vec<Replica>>::new();
     for (node, claim) in others.chain(core.allocations().values().map(|it| (&me, &it.claim))) {
         let replica = || {

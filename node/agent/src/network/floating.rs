@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use axum::Json;
 use futures::future::join_all;
+use gossip_core::condition::NodeCondition;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::overlay::{FloatingAddress, FloatingState};
+use gossip_core::watch::{Cause, Opinion};
 use runtime::net::Mac;
 use runtime::net::overlay::{AddressProbe, Floating, Status, probe_address};
 use starling_api::network::{AddAddress, AddressView};
@@ -39,7 +41,42 @@ const HELD_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     all: BTreeMap<Ipv4Addr, Vec<Member>>,
-    is_draining: bool,
+    own: Standing,
+}
+
+/// A node takes an address from one with a worse standing. Between equals it stays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    #[default]
+    Fit,
+    Draining,
+    Unfit,
+    FailedDisk,
+    /// A majority cannot reach it, although it may still answer on the LAN.
+    CutOff,
+}
+
+impl Standing {
+    /// `None` for a lost node that may be better off than this one.
+    fn of(core: &Core, node: &NodeId, card: &NodeCard) -> Option<Self> {
+        if core.is_lost(node) {
+            let (lost, alive): (Vec<_>, Vec<_>) =
+                core.state().nodes().partition(|(node, _)| core.is_lost(node));
+            // A daemon whose agent has exited still serves, and gives the address up by itself.
+            let is_silent = match core.judged_of(node) {
+                Some(judged) => judged.opinion == Opinion::Dead(Cause::Silent),
+                None => core.state().overlay_settings().metered,
+            };
+            return (is_silent && core.is_given_up(node) && alive.len() > lost.len())
+                .then_some(Self::CutOff);
+        }
+        Some(match card.emptied {
+            _ if core.node_conditions(node).any(NodeCondition::is_disk_failure) => Self::FailedDisk,
+            _ if core.node_conditions(node).any(NodeCondition::affects_ingress) => Self::Unfit,
+            Some(_) => Self::Draining,
+            None => Self::Fit,
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -47,7 +84,7 @@ struct Member {
     name: String,
     state: FloatingState,
     is_lost: bool,
-    is_draining: bool,
+    standing: Option<Standing>,
 }
 
 impl Addresses {
@@ -57,14 +94,14 @@ impl Addresses {
             let member = |(node, card): (&NodeId, &NodeCard)| {
                 let own =
                     card.overlay.as_ref()?.floating.iter().find(|own| own.address == address)?;
-                let (is_lost, is_draining) = (core.is_lost(node), card.emptied.is_some());
-                Some(Member { name: card.name.clone(), state: *own, is_lost, is_draining })
+                let (is_lost, standing) = (core.is_lost(node), Standing::of(core, node, card));
+                Some(Member { name: card.name.clone(), state: *own, is_lost, standing })
             };
             (address, state.nodes().filter_map(member).collect())
         };
         Self {
             all: state.floating_addresses().map(members).collect(),
-            is_draining: state.node(&me).is_some_and(|card| card.emptied.is_some()),
+            own: state.node(&me).and_then(|card| Standing::of(core, &me, card)).unwrap_or_default(),
         }
     }
 
@@ -74,9 +111,11 @@ impl Addresses {
 
     pub(super) fn plan(&self) -> Vec<Floating> {
         let wish = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
-            let leaving = members.iter().filter(|member| member.is_draining && !member.is_lost);
+            let leaving = members.iter().filter(|member| member.standing > Some(self.own));
             let leaving = leaving.map(|member| member.state.mac).collect();
-            Floating { address: *address, is_preferred: !self.is_draining, leaving }
+            let is_preferred =
+                members.iter().filter_map(|member| member.standing).all(|other| other >= self.own);
+            Floating { address: *address, is_preferred, leaving }
         };
         self.all.iter().map(wish).collect()
     }

@@ -102,9 +102,7 @@ struct Review {
 fn review(reader: Reader<'_>) -> Review {
     let core = reader.core;
     let (state, mut review) = (core.state(), Review::default());
-    let mut able =
-        state.nodes().filter(|(node, card)| card.level >= RETENTION && !core.is_lost(node));
-    if able.any(|(node, _)| *node < core.me()) {
+    if core.role_candidates(|card| card.level >= RETENTION).first() != Some(&core.me()) {
         return review;
     }
     let usage = std::cell::LazyCell::new(|| Usage::of(reader));

@@ -370,6 +370,7 @@ impl<'a> Admission<'a> {
                 | Kind::Alert
                 | Kind::AlertState
                 | Kind::Syslog
+                | Kind::Settings
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -36,15 +36,12 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Whether this node repairs `subject`: it is the first of the reachable members in rendezvous
+    /// Whether this node repairs `subject`: it is the first of the fit members in rendezvous
     /// order. Released agents repair nothing.
     pub(crate) fn leads(self, subject: &str) -> bool {
-        let able = self
-            .core
-            .state()
-            .nodes()
-            .filter(|(node, card)| card.level >= RETENTION && !self.core.is_lost(node));
-        rendezvous::rank(subject.as_bytes(), &self.core.me(), able.map(|(node, _)| node)) == 0
+        let able = self.core.role_candidates(|card| card.level >= RETENTION);
+        able.contains(&self.core.me())
+            && rendezvous::rank(subject.as_bytes(), &self.core.me(), &able) == 0
     }
 
     /// The last job of a document, if that job and all its others were removed.

@@ -9,8 +9,7 @@ mod faults;
 mod full_disk;
 mod local;
 mod tasks;
-mod trim;
-mod write_back;
+mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

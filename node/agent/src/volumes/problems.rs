@@ -60,7 +60,10 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
                     || core.state().node(&copy.node_id).is_some_and(|card| card.cordoned)
             });
         for warning in volume.replication.iter().flat_map(|replication| &replication.problems) {
-            let degraded = of(Code::VolumeDegraded, warning.clone());
+            let voters = volume.replication.iter().flat_map(|replication| &replication.voters);
+            let nodes = volume.copies.iter().map(|copy| &copy.node_id).chain(voters);
+            let degraded = of(Code::VolumeDegraded, warning.clone())
+                .due_to(nodes.map(|node| core.node_name(node)).collect());
             all.push(if is_planned { degraded.after(PLANNED_WORK) } else { degraded });
         }
         if volume.split {

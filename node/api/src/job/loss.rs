@@ -14,8 +14,7 @@ options! {
         /// volumes; wait never moves them; never-twice moves those without volumes once they have
         /// stopped [default: replicas with volumes wait, others are replaced]
         on_loss: Option<OnLoss> = on_loss,
-        /// Which of two replicas stays after a partition [default: original for a service,
-        /// replacement for a batch job]
+        /// Which of two replicas stays after a partition [default: original]
         heal: Option<String> = one_of(&["replacement", "original"]),
         /// When to rerun a lost batch task: on-loss, at most N times, or never, which waits for an
         /// unreachable node. A task with no reruns left fails with exit code 125 [default: on-loss]

@@ -149,6 +149,36 @@ pub struct AlertView {
     /// Why the last attempt failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The end of the present silence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_until: Option<u64>,
+}
+
+/// `POST /v1/alert-silence`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SilenceAlerts {
+    /// It replaces the present silence. 0 ends that.
+    pub duration_s: u64,
+}
+
+/// `POST /v1/alert-test`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TestAlerts {
+    /// The default is every receiver.
+    pub name: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AlertTest {
+    pub sender: String,
+    pub deliveries: Vec<Delivery>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Delivery {
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// `GET` and `POST /v1/syslog`.

@@ -385,6 +385,8 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
             view.since
         }
     });
+    let evicted =
+        view.filter(|task| matches!(task.cause, Some(EndCause::Signalled { evicted: true, .. })));
     let mut status = json!({
         "Status": state,
         "Running": (["running", "paused", "restarting"].contains(&state)),
@@ -393,7 +395,7 @@ pub(super) async fn inspect(call: &Call, it: &Container) -> Reply {
         "Dead": state == "dead",
         "OOMKilled": view.is_some_and(|it| it.cause == Some(EndCause::OutOfMemory)),
         "ExitCode": it.exit_code(),
-        "Error": "",
+        "Error": evicted.map_or("", |task| &task.detail),
         "StartedAt": started.map_or(NEVER.to_owned(), timestamp),
         "FinishedAt": view.filter(|it| it.ended).map_or(NEVER.to_owned(), |it| timestamp(it.since)),
     });

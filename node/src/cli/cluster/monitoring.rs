@@ -9,7 +9,10 @@ use gossip_core::moment::WallTime;
 use starling_api::job::listed;
 use starling_api::text::segment;
 use starling_api::times;
-use starling_api::types::monitoring::{AddAlert, AlertFormat, AlertView, SyslogSettings};
+use starling_api::types::monitoring::{
+    AddAlert, AlertFormat, AlertTest, AlertView, Delivery, SilenceAlerts, SyslogSettings,
+    TestAlerts,
+};
 use starling_api::types::{Accepted, Complaint};
 use starling_core::view::Listing;
 
@@ -43,6 +46,17 @@ pub(crate) enum AlertCommand {
     /// List the receivers and the state of their deliveries
     #[command(visible_alias = "list")]
     Ls,
+    /// Send a test message now, and report each delivery
+    Test {
+        /// Only to this receiver
+        name: Option<String>,
+    },
+    /// Send no new alerts for a time; problems that remain fire afterwards
+    Silence {
+        /// Such as 30m or 2h, at most 30d; 0 ends the silence
+        #[arg(value_name = "TIME", value_parser = times::parse)]
+        duration: Duration,
+    },
     /// Remove a receiver and its queued alerts
     Rm {
         /// The name from `starling alert ls`
@@ -96,7 +110,11 @@ fn text(what: &str, bytes: std::io::Result<Vec<u8>>) -> Result<String, Complaint
     Ok(listed::text(bytes).map_err(unreadable)?.trim_start_matches('\u{feff}').to_owned())
 }
 
-fn report(answer: &Answer, out: Output, done: impl FnOnce(&str) -> String) -> Result<u8, Failed> {
+pub(super) fn report(
+    answer: &Answer,
+    out: Output,
+    done: impl FnOnce(&str) -> String,
+) -> Result<u8, Failed> {
     let Accepted { name, durable, on, notices, .. } = answer.parse()?;
     match out.format {
         Format::Json => out.json(answer.bytes())?,
@@ -125,6 +143,34 @@ pub(crate) async fn alert(
             let answer = client.get("/v1/alerts").await?;
             out.listing(&answer, |receiver: &AlertView| receiver.name.clone(), table).map(|()| 0)
         }
+        AlertCommand::Test { name } => {
+            let answer =
+                client.post("/v1/alert-test", &TestAlerts { name }, Patience::Ordinary).await?;
+            let AlertTest { sender, deliveries } = answer.parse()?;
+            if out.format == Format::Json {
+                out.json(answer.bytes())?;
+            }
+            for Delivery { name, error } in &deliveries {
+                match error {
+                    Some(error) => out.warn(&format!("{sender} cannot deliver to {name}: {error}")),
+                    None if out.format == Format::Human => {
+                        out.line(&format!("{sender} delivered to {name}"))?
+                    }
+                    None => {}
+                }
+            }
+            Ok(deliveries.iter().any(|delivery| delivery.error.is_some()).into())
+        }
+        AlertCommand::Silence { duration } => {
+            let duration_s = times::seconds_up(duration);
+            let answer = client
+                .post("/v1/alert-silence", &SilenceAlerts { duration_s }, Patience::Ordinary)
+                .await?;
+            report(&answer, out, |_| match duration_s {
+                0 => "alerts are not silenced".to_owned(),
+                _ => format!("alerts are silenced for {}", times::show(duration_s)),
+            })
+        }
         AlertCommand::Rm { name } => {
             let answer = client.delete(&format!("/v1/alerts/{}", segment(&name))).await?;
             report(&answer, out, |name| format!("removed the alert receiver {name}"))
@@ -133,8 +179,17 @@ pub(crate) async fn alert(
 }
 
 fn table(list: &Listing<AlertView>) -> Table {
-    let mut table =
-        Table::new(["NAME", "FORMAT", "HOST", "SENDER", "QUEUED", "DROPPED", "DELIVERED", "ERROR"]);
+    let mut table = Table::new([
+        "NAME",
+        "FORMAT",
+        "HOST",
+        "SENDER",
+        "QUEUED",
+        "DROPPED",
+        "DELIVERED",
+        "SILENCED UNTIL",
+        "ERROR",
+    ]);
     for receiver in &list.items {
         let delivered = receiver
             .last_delivery
@@ -147,10 +202,14 @@ fn table(list: &Listing<AlertView>) -> Table {
             receiver.queued.to_string(),
             receiver.dropped.to_string(),
             delivered.unwrap_or_default(),
+            receiver
+                .silenced_until
+                .map(|time| times::timestamp(WallTime(time)))
+                .unwrap_or_default(),
             receiver.error.clone().unwrap_or_default(),
         ]);
     }
-    table.without_empty("ERROR")
+    table.without_empty("SILENCED UNTIL").without_empty("ERROR")
 }
 
 pub(crate) async fn syslog(

@@ -114,9 +114,11 @@ fn nodes(list: &Listing<NodeView>) -> Table {
 /// What keeps it from work says more than that it is there.
 fn state(node: &NodeView) -> &str {
     let disk = node.details.as_ref().and_then(|details| details.disk);
+    let condition = node.details.as_ref().and_then(|details| details.conditions.as_ref()?.first());
     match node.state.as_str() {
         "ready" if node.draining => "draining",
         "ready" if node.cordoned => "cordoned",
+        "ready" if condition.is_some() => condition.map_or("", |first| first.as_str()),
         "ready" if node.declines => "declining",
         "ready" if disk.is_some_and(|disk| disk.free < FULL_BELOW_BYTES) => "disk-full",
         state => state,

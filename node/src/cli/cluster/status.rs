@@ -59,6 +59,12 @@ fn show_problems(problems: &[Problem], out: Output) -> Result<(), Failed> {
         out.line(&format!("{severity:<9}{}, since {since}", problem.title()))?;
         out.line(&format!("  cause: {}", problem.cause))?;
         out.line(&format!("   next: {}", problem.hint))?;
+        if let Some(effects) = problem.effects_text() {
+            out.line(&format!("effects: {effects}"))?;
+        }
+        if let Some(node) = &problem.caused_by {
+            out.line(&format!(" due to: the failure of {node}"))?;
+        }
     }
     Ok(())
 }

@@ -12,8 +12,7 @@ pub(crate) struct LossArgs {
     /// [default: replicas with volumes wait, others are replaced]
     #[arg(long, value_name = "WHAT", value_parser = on_loss, help_heading = "Lifecycle")]
     on_loss: Option<OnLoss>,
-    /// Which of two replicas stays after a partition [default: original for a service,
-    /// replacement for a batch job]
+    /// Which of two replicas stays after a partition [default: original]
     #[arg(long, value_name = "WHICH", value_parser = ["replacement", "original"],
         help_heading = "Lifecycle")]
     heal: Option<String>,

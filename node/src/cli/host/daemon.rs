@@ -108,6 +108,9 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     if let Some(bytes) = options.capacity_memory {
         flag("--memory", bytes.to_string().into());
     }
+    if let Some(bytes) = options.reserved_memory {
+        flag("--reserved-memory", bytes.to_string().into());
+    }
     if let Some(rate) = options.image_rate {
         flag("--image-rate", rate.to_string().into());
     }

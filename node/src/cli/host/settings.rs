@@ -44,6 +44,8 @@ pub(crate) struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) memory_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trust_jobs: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) witness: Option<bool>,
@@ -91,6 +93,7 @@ impl Settings {
             operator_listen: self.operator_listen.or(others.operator_listen),
             cpu_milli: self.cpu_milli.or(others.cpu_milli),
             memory_bytes: self.memory_bytes.or(others.memory_bytes),
+            reserved_memory_bytes: self.reserved_memory_bytes.or(others.reserved_memory_bytes),
             trust_jobs: self.trust_jobs.or(others.trust_jobs),
             witness: self.witness.or(others.witness),
             mdns: self.mdns.or(others.mdns),
@@ -116,6 +119,7 @@ impl Settings {
             operator_listen: self.operator_listen,
             capacity_cpu_milli: self.cpu_milli,
             capacity_memory: self.memory_bytes,
+            reserved_memory: self.reserved_memory_bytes,
             trust_jobs: self.trust_jobs.unwrap_or(false),
             witness: self.witness.unwrap_or(false),
             mdns: self.mdns.unwrap_or(true),

@@ -64,6 +64,10 @@ pub(crate) struct HostArgs {
     /// Memory available to tasks, such as 512m or 8GiB; defaults to most of the host's
     #[arg(long, env = "STARLING_MEMORY", value_parser = parse_bytes, help_heading = "This host")]
     memory: Option<u64>,
+    /// Memory that tasks must leave to the host and the agent; defaults to 64 MiB plus a sixteenth
+    /// of the host's, at most 2 GiB. With 0, tasks are neither capped nor evicted
+    #[arg(long, value_name = "SIZE", env = "STARLING_RESERVED_MEMORY", value_parser = parse_reserve, help_heading = "This host")]
+    reserved_memory: Option<u64>,
     /// Accept jobs that can take over this host through its user ids or system files
     #[arg(long, value_name = "BOOL", env = "STARLING_TRUST_JOBS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
@@ -182,6 +186,7 @@ impl HostArgs {
             operator_listen: self.operator_listen,
             cpu_milli: self.cpus,
             memory_bytes: self.memory,
+            reserved_memory_bytes: self.reserved_memory,
             trust_jobs: self.trust_jobs,
             witness: self.witness,
             mdns: self.mdns,
@@ -375,10 +380,13 @@ pub(crate) fn agent_start(args: StartArgs, places: &Places) -> Result<u8, Failed
 fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Failed> {
     let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG")
         .unwrap_or_else(|_unset| tracing_subscriber::EnvFilter::new(FILTER));
+    runtime::share_heaps();
+    let mut log = runtime::QueuedLog::start();
+    let queue = log.clone();
     // Refused only if somebody else set the logger up already.
     let _already = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(move || queue.clone())
         // It would say so on the same full disk, by a macro that panics.
         .log_internal_errors(false)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
@@ -390,7 +398,7 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
             tracing::warn!(%error, "the settings were not saved for the next start");
         }
     }
-    runtime::share_heaps();
+
     if options.ready.is_none() {
         options.ready = systemd::readiness_pipe().map_err(|error| {
             Complaint::new("start", "cannot set up the notification to systemd").because(error)
@@ -406,8 +414,13 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let result = runtime
         .block_on(starling_agent::event_loop::run(options, starling_server::listen::FRONTEND));
     runtime.shutdown_background();
+    let _hung_disk = std::io::Write::flush(&mut log);
     result?;
     Ok(0)
+}
+
+fn parse_reserve(text: &str) -> Result<u64, String> {
+    if text == "0" { Ok(0) } else { parse_bytes(text).map_err(|error| error.to_string()) }
 }
 
 /// The agent that answers in these places, if one does.

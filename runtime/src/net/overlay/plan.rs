@@ -88,7 +88,7 @@ pub struct Floating {
     pub address: Ipv4Addr,
     /// Otherwise this node holds it only while no other does.
     pub is_preferred: bool,
-    /// The MAC addresses of the draining nodes, from which it is taken at once.
+    /// The MAC addresses of the draining and unfit nodes, from which it is taken at once.
     pub leaving: Vec<[u8; 6]>,
 }
 

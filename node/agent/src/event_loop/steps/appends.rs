@@ -8,6 +8,7 @@ use gossip::Room;
 use gossip_core::fact::Entry;
 
 use super::Running;
+use crate::agent::symptoms::DiskWait;
 
 impl Running {
     pub(super) fn append(&mut self, ticket: u64, entries: Vec<Entry>) {
@@ -27,9 +28,15 @@ impl Running {
         if self.down.is_some() || self.reports.are_due(Instant::now(), self.launching.len()) {
             self.queue_reports();
         }
-        if self.core.room() != Room::Nothing {
-            self.unsent.send(|ticket, entries| self.gossip.try_append(ticket, entries));
+        let symptoms = &self.parts.agent.symptoms;
+        if self.core.room() == Room::Nothing {
+            return symptoms.forget_appends();
         }
+        self.unsent.send(|ticket, entries| {
+            self.gossip
+                .try_append(ticket, entries)
+                .map(|()| symptoms.begin_wait(DiskWait::Append(ticket)))
+        });
     }
 
     fn queue_reports(&mut self) {

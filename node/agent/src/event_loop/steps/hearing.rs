@@ -8,6 +8,7 @@ use starling_core::effect::Input;
 use tokio::sync::oneshot;
 
 use super::Running;
+use crate::agent::symptoms::DiskWait;
 use crate::store::{How, Question};
 
 /// How many inputs are taken in a row before effects are performed.
@@ -94,6 +95,11 @@ impl Running {
             } else {
                 None
             };
+        }
+        for input in &inputs {
+            if let Input::Durable(ticket) | Input::Refused { ticket, .. } = input {
+                self.parts.agent.symptoms.end_wait(DiskWait::Append(*ticket));
+            }
         }
         Ok(inputs)
     }

@@ -6,17 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::Update;
+use gossip_core::fact::{TaskEnd, Update};
 use gossip_core::id::JobId;
 use gossip_core::log::LogId;
 use gossip_core::moment::Moment;
 use gossip_core::spec::JobSpec;
 use runtime::TaskId;
-use starling_core::effect::Effect;
+use starling_core::effect::{Effect, Input};
 use starling_core::event::What;
 use starling_core::ledger::AllocationId;
 
 use super::{Done, Running};
+use crate::host::budget;
 use crate::host::launch::naming;
 use crate::network::{self, Leaving};
 use crate::tasks::machine;
@@ -26,6 +27,52 @@ use crate::tasks::pod::probes::Prober;
 const REMOVALS_MAX: usize = 16;
 
 impl Running {
+    pub(super) fn runtime_event(&mut self, event: runtime::Event) -> Vec<Input> {
+        match event {
+            // The launch itself tells the core.
+            runtime::Event::Started { id, .. } => {
+                self.set_oom_score(id);
+                Vec::new()
+            }
+            runtime::Event::Ended { id, end } => {
+                let evicted_for =
+                    self.parts.agent.symptoms.take_eviction(&id).filter(|_| end.exit_code() != 0);
+                let end = evicted_for.map_or_else(|| naming::task_end(&end), TaskEnd::evicted);
+                match self.tasks.get(&id) {
+                    Some(id) => vec![Input::Ended { id: id.clone(), end }],
+                    None => self.sidecar_ended(&id, end).into_iter().collect(),
+                }
+            }
+        }
+    }
+
+    pub(super) fn set_oom_score(&self, task: TaskId) {
+        let Some(cap) = self.parts.agent.facts.memory_cap else { return };
+        let name = naming::parse(&task);
+        // A pod's sandbox uses next to nothing, and its end would restart the whole pod.
+        let Some((tender, index, ..)) =
+            name.filter(|name| name.3 != Some(gossip_core::pod::SANDBOX))
+        else {
+            return;
+        };
+        let mut all = self.core.allocations().values();
+        let Some(own) = all.find(|own| (own.id.epoch.tender, own.id.slot.index) == (tender, index))
+        else {
+            return;
+        };
+        if own.task.as_ref().is_some_and(|task| task.oom_score_adj.is_some()) {
+            return;
+        }
+        let claimed = self.core.ledger().claimed(&own.id).memory_bytes;
+        let reserved = claimed.max(own.task.as_ref().map_or(0, budget::reservation));
+        let (runtime, score) =
+            (self.runtime.clone(), budget::oom_score(0_i64.saturating_sub_unsigned(reserved), cap));
+        self.parts
+            .agent
+            .tasks
+            .spawn_blocking(move || runtime.set_oom_scores(&runtime.task_group(&task)?, |_| score));
+    }
+
     pub(super) fn name_task(&mut self, id: &AllocationId, start: u32) {
         if let Some(task) = naming::task_id(id, start) {
             if let Some(before) = self.starts.insert(id.clone(), start)

@@ -170,7 +170,7 @@ pub(crate) fn short(reason: &str) -> String {
 pub(crate) fn task_end(end: &End) -> TaskEnd {
     match end {
         End::Exited { code } => TaskEnd::Exited { code: *code },
-        End::Signalled { signal } => TaskEnd::Signalled { signal: *signal },
+        End::Signalled { signal } => TaskEnd::signalled(*signal),
         End::OutOfMemory => TaskEnd::OutOfMemory,
         End::Expired => TaskEnd::Expired,
         End::TimedOut => TaskEnd::TimedOut,

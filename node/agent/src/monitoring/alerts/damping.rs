@@ -13,6 +13,8 @@ const FIRE_AFTER: Duration = Duration::from_secs(10);
 /// How long a problem must be gone. It doubles each time that a resolved problem returns soon.
 const RESOLVE_AFTER: Duration = Duration::from_secs(20);
 const RESOLVE_AFTER_MAX: Duration = Duration::from_secs(600);
+/// An alert that has gained effects is sent again, at most this often.
+const UPDATE_AFTER: Duration = Duration::from_secs(300);
 const RETURNS_WITHIN: Duration = Duration::from_secs(900);
 
 #[derive(Debug)]
@@ -47,6 +49,11 @@ impl Damping {
         for problem in problems {
             let key = problem.key();
             let is_new = firing.len() < QUEUED_MAX && firing.iter().all(|known| known.key() != key);
+            // An effect that outlasts its cause fires once that has resolved.
+            let is_covered = |known: &Problem| known.effects.contains(&problem.as_effect());
+            if is_new && (problem.caused_by.is_some() || firing.iter().any(is_covered)) {
+                continue;
+            }
             let episode = self.0.entry(key).or_insert_with(fresh);
             if episode.is_resolved {
                 *episode =
@@ -55,6 +62,12 @@ impl Damping {
             episode.last_seen = now.moment;
             if is_new && now.moment.since(episode.began) >= FIRE_AFTER {
                 firing.push(problem.clone());
+                notify(Status::Firing, problem);
+            } else if let Some(known) = firing.iter_mut().find(|known| known.key() == problem.key())
+                && problem.effects.iter().any(|effect| !known.effects.contains(effect))
+                && now.moment.since(episode.began) >= UPDATE_AFTER
+            {
+                (*known, episode.began) = (problem.clone(), now.moment);
                 notify(Status::Firing, problem);
             }
         }

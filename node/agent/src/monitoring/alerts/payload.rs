@@ -75,13 +75,17 @@ fn alertmanager(origin: &Origin, Notification { status, at, problem }: &Notifica
     for (name, value) in [("node", node), ("namespace", namespace)] {
         value.iter().for_each(|value| labels[name] = json!(value));
     }
+    let mut annotations = json!({"summary": cause, "description": hint});
+    if let Some(effects) = problem.effects_text() {
+        annotations["effects"] = effects.into();
+    }
     let end = match status {
         Status::Firing => WallTime(origin.now.0 + VALID_FOR_MS),
         Status::Resolved => *at,
     };
     json!({
         "labels": labels,
-        "annotations": {"summary": cause, "description": hint},
+        "annotations": annotations,
         // The start is by the clock of another node, and must not be after the end.
         "startsAt": timestamp(*since.min(at)),
         "endsAt": timestamp(end),
@@ -91,9 +95,11 @@ fn alertmanager(origin: &Origin, Notification { status, at, problem }: &Notifica
 fn text(batch: &[Notification]) -> String {
     let line = |Notification { status, at, problem }: &Notification| {
         let (Problem { severity, since, cause, hint, .. }, what) = (problem, problem.title());
+        let effects =
+            problem.effects_text().map(|all| format!("\nEffects: {all}")).unwrap_or_default();
         match status {
             Status::Firing => format!(
-                "FIRING ({}) {what}, since {}: {cause}\nNext: {hint}",
+                "FIRING ({}) {what}, since {}: {cause}{effects}\nNext: {hint}",
                 severity.as_str(),
                 timestamp(*since)
             ),

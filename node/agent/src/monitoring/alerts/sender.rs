@@ -14,7 +14,9 @@ use super::damping::Damping;
 use super::delivery::{DeliveryError, Http};
 use super::payload::{self, Origin};
 use super::queue::{Notification, Queue, Status};
-use super::{Alerts, decrypt, queue_object, sender, stored_queues, stored_receivers, successor};
+use super::{
+    Alerts, decrypt, queue_object, sender, silence, stored_queues, stored_receivers, successor,
+};
 use crate::agent::Agent;
 use crate::error::Gone;
 use crate::monitoring::locked;
@@ -135,9 +137,17 @@ impl Sender {
         while let Some(Ok((receiver, content, result))) = self.deliveries.try_join_next() {
             self.finish(now, &receiver, content, result);
         }
-        let problems = alerts.problems.observe().await?.problems;
-        for notification in self.damping.step(now, problems, &mut self.queue.firing) {
-            self.queue.push(notification);
+        let settings = |core: &Core, now: Now| {
+            (core.state().cluster_settings().group_alerts, silence::until(core, now.wall))
+        };
+        if let (is_grouped, None) = agent.store.look(settings).await? {
+            let mut problems = alerts.problems.observe().await?.problems;
+            for problem in problems.iter_mut().filter(|_| !is_grouped) {
+                (problem.caused_by, problem.effects) = (None, Vec::new());
+            }
+            for notification in self.damping.step(now, problems, &mut self.queue.firing) {
+                self.queue.push(notification);
+            }
         }
         if self.http.is_none() {
             self.http = tokio::task::spawn_blocking(Http::new).await.ok().and_then(Result::ok);

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
 use starling_api::times;
 use starling_core::Core;
+use starling_core::cluster::flaps;
 use starling_core::effect::Now;
 use starling_core::problems::{Code, Condition};
 
 use crate::agent::flaws::Flaw;
 use crate::store::Reader;
 
+const FLAPPING_FROM: usize = 3;
 /// A cordoned node is usually being rebooted.
 const MAINTENANCE: Duration = Duration::from_secs(600);
 /// An agent that has exited is usually being restarted, and its tasks go on.
@@ -34,6 +37,11 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
         problem.code != Code::TaskFailed || problem.job.is_some_and(is_current)
     });
     all.extend(core.state().nodes().filter_map(|(node, _)| lost(core, now, node)));
+    for (node, card) in core.state().nodes() {
+        all.extend(flapping(&card.name, core.flaps(node, now.moment)));
+        let conditions = core.node_conditions(node).filter(|_| !core.is_lost(node));
+        all.extend(conditions.filter_map(|condition| unfit(&card.name, condition)));
+    }
     all.extend(clocks(core));
     all.extend(crate::jobs::conflicts::conditions(reader));
     all.extend(crate::volumes::problems::conditions(core));
@@ -65,6 +73,41 @@ fn lost(core: &Core, now: Now, node: &NodeId) -> Option<Condition> {
         () if core.is_lost(node) => lost,
         () => lost.after(AGENT_RESTART),
     })
+}
+
+fn flapping(name: &str, outages: usize) -> Option<Condition> {
+    (outages >= FLAPPING_FROM).then(|| {
+        let cause = format!(
+            "{name} was unreachable {outages} times in {} minutes, while its agent kept running",
+            flaps::REMEMBERED_FOR.as_secs() / 60
+        );
+        let hint = "check its cable, its switch port or its radio link, and its load";
+        Condition::new(Code::NodeFlapping, name, cause, hint)
+            .on_node(name)
+            .due_to(vec![name.to_owned()])
+    })
+}
+
+/// A host reports its other conditions itself, with details that only it has.
+fn unfit(name: &str, condition: NodeCondition) -> Option<Condition> {
+    let (of_disk, of_tasks) = (
+        "see `dmesg` there, and repair or replace the disk",
+        "`starling stats` shows what its tasks use, and `starling why JOB` whether one was evicted",
+    );
+    let (code, what, hint) = match condition {
+        NodeCondition::DiskHung => (
+            Code::DiskHung,
+            "has a disk that does not respond, so its tasks move if they can",
+            of_disk,
+        ),
+        NodeCondition::DiskReadOnly => {
+            (Code::DiskReadOnly, "cannot write to its disk, so its tasks move if they can", of_disk)
+        }
+        NodeCondition::MemoryPressure => (Code::MemoryPressure, "is short of memory", of_tasks),
+        NodeCondition::PidPressure => (Code::PidPressure, "is short of process ids", of_tasks),
+        _ => return None,
+    };
+    Some(Condition::new(code, name, format!("{name} {what}"), hint).on_node(name))
 }
 
 fn clocks(core: &Core) -> Option<Condition> {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::moment::WallTime;
 use gossip_core::room::Room;
 use gossip_core::twin::Twin;
@@ -17,6 +18,7 @@ use crate::host::usage::Space;
 #[derive(Debug)]
 pub(super) struct State {
     room: Room,
+    is_full: bool,
     conditions: Vec<Condition>,
 }
 
@@ -27,12 +29,14 @@ impl State {
             core.clock_is_off().map(|ahead_ms| clock(&facts.name, ahead_ms)),
             core.twin().map(|twin| duplicate(core, twin, facts)),
         ];
-        Self { room: core.room(), conditions: all.into_iter().flatten().collect() }
+        let is_full =
+            core.node_conditions(&core.me()).any(|condition| condition == NodeCondition::DiskFull);
+        Self { room: core.room(), is_full, conditions: all.into_iter().flatten().collect() }
     }
 
     /// It reads the disk, so it must not run on the event loop.
     pub(super) fn conditions(mut self, facts: &Facts, now: WallTime) -> Vec<Condition> {
-        self.conditions.extend(disk(&facts.name, &facts.data, self.room));
+        self.conditions.extend(disk(&facts.name, &facts.data, self.is_full.then_some(self.room)));
         let expiry = facts.certificate.as_deref().and_then(|pem| Validity::of(pem)?.expiry(now));
         self.conditions.extend(expiry.map(|expiry| {
             let cause =
@@ -44,14 +48,19 @@ impl State {
     }
 }
 
-fn disk(node: &str, data: &Path, room: Room) -> Option<Condition> {
+/// `full` is what is left for the journal, if the disk is full.
+fn disk(node: &str, data: &Path, full: Option<Room>) -> Option<Condition> {
     let (space, data) = (Space::under(data), data.display());
     let hint = "free disk space there; `starling image prune` removes unused images";
-    let effect = match room {
-        Room::Reserve => "this node accepts no new tasks and is using its reserve",
-        Room::Nothing => "the reserve is also full, and nothing is stored until space is freed",
-        Room::Enough if space?.is_full() => "writes to its volumes and logs are about to fail",
-        Room::Enough => {
+    let effect = match full {
+        Some(Room::Reserve) => "this node accepts no new tasks and is using its reserve",
+        Some(Room::Nothing) => {
+            "the reserve is also full, and nothing is stored until space is freed"
+        }
+        Some(Room::Enough) => {
+            "this node accepts no new tasks, and writes to its volumes and logs are about to fail"
+        }
+        None => {
             let percent = space.filter(Space::is_filling)?.percent_used;
             let cause = format!("{percent}% of the file system of {data} is used");
             return Some(Condition::new(Code::DiskFilling, node, cause, hint));

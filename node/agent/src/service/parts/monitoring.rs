@@ -3,7 +3,9 @@
 
 use starling_api::access::Role;
 use starling_api::types::Accepted;
-use starling_api::types::monitoring::{AddAlert, AlertView, HostUsage, SyslogSettings};
+use starling_api::types::monitoring::{
+    AddAlert, AlertTest, AlertView, HostUsage, SilenceAlerts, SyslogSettings, TestAlerts,
+};
 use starling_core::problems::Problem;
 use starling_core::view::Listing;
 
@@ -59,6 +61,24 @@ impl Service {
     ) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "remove_alert")?;
         self.parts.alerts.remove(principal, name).await
+    }
+
+    pub async fn test_alerts(
+        &self,
+        principal: &Principal,
+        request: TestAlerts,
+    ) -> Result<AlertTest, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "test_alerts")?;
+        self.parts.alerts.test(request).await
+    }
+
+    pub async fn silence_alerts(
+        &self,
+        principal: &Principal,
+        request: SilenceAlerts,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "silence_alerts")?;
+        self.parts.alerts.silence(principal, request).await
     }
 
     pub async fn syslog_settings(

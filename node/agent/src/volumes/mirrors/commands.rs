@@ -16,7 +16,7 @@ use starling_core::Core;
 use super::calls::{Call, call, cannot_replicate};
 use super::convert;
 use crate::access::Principal;
-use crate::error::ServiceError;
+use crate::error::{Gone, ServiceError};
 use crate::usage::{Ignoring, Item, Usage, confirm};
 use crate::volumes::{Name, VolumeManager, summary};
 
@@ -92,11 +92,16 @@ impl VolumeManager {
         Ok((name, volume, mirror))
     }
 
-    async fn probe(&self, node: NodeId, bytes: u64) -> Result<(), ServiceError> {
+    async fn refusal_of(&self, node: NodeId, error: ServiceError) -> Result<ServiceError, Gone> {
         let name = self.agent.store.look(move |core, _| core.node_name(&node)).await?;
-        call(self, node, Call::Probe(bytes))
-            .await
-            .map_err(|error| cannot_replicate(format!("{name}: {}", summary(error))))
+        Ok(cannot_replicate(format!("{name}: {}", summary(error))))
+    }
+
+    async fn probe(&self, node: NodeId, bytes: u64) -> Result<(), ServiceError> {
+        match call(self, node, Call::Probe(bytes)).await {
+            Err(error) => Err(self.refusal_of(node, error).await?),
+            Ok(()) => Ok(()),
+        }
     }
 
     /// The nodes that have a copy or space for one. Fails if they are too few.
@@ -155,6 +160,11 @@ impl VolumeManager {
             .or(able.iter().copied().min_by_key(|node| *node != preferred))
             .unwrap_or(preferred);
         self.probe(node, wanted.size).await?;
+        // A plain volume is converted where it is.
+        if from.is_none() && !able.contains(&node) {
+            return Err(cannot_replicate("that node is drained")
+                .hint("choose another one, or run `starling node uncordon`"));
+        }
         call(self, node, Call::Create(name.clone(), wanted, from)).await?;
         let voters = |core: &Core, _| {
             let nodes = core.state().nodes();
@@ -274,7 +284,12 @@ impl VolumeManager {
             volume.copies.iter().filter(|copy| copy.state != CopyRole::Diverged && copy.reachable);
         let (holders, old) = (Vec::from_iter(holders.map(|copy| copy.node_id)), mirror.replication);
         for node in holders.iter().filter(|_| wanted.size > old.size) {
-            self.probe(*node, wanted.size - old.size).await?;
+            // A replica that has just been lost grows when it returns.
+            if let Err(error) = call(self, *node, Call::Probe(wanted.size - old.size)).await
+                && error.code() == "cannot_replicate"
+            {
+                return Err(self.refusal_of(*node, error).await?);
+            }
         }
         if wanted.copies > old.copies {
             self.able_nodes(wanted, &holders).await?;

@@ -115,10 +115,10 @@ pub(super) struct Local {
     unmounted_since: Option<Instant>,
     faults: Faults,
     tasks: Tasks,
-    trim: super::trim::Trim,
+
     goal: Option<(Term, Goal)>,
     full_disk: FullDisk,
-    write_back: super::write_back::WriteBack,
+    upkeep: super::upkeep::Upkeep,
 }
 
 impl Local {
@@ -215,12 +215,12 @@ impl Local {
             self.tasks.hold(agent, report.is_held);
         }
         if report.is_mounted {
-            self.write_back.step(&client.store, id, self.tasks.ids());
             let is_ready = |node| report.in_sync.contains(node) && report.connected.contains(node);
             let expects_resync =
                 placement.is_some_and(|wanted| !wanted.holders.iter().all(is_ready));
             // The damage ends when the file that has it is deleted.
-            self.trim.step(&client.store, id, expects_resync || report.damage.damaged_blocks > 0);
+            let is_degraded = expects_resync || report.damage.damaged_blocks > 0;
+            self.upkeep.step(&client.store, id, self.tasks.ids(), is_degraded);
         }
 
         let is_withdrawn =

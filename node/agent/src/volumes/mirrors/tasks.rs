@@ -15,6 +15,9 @@ use crate::host::launch::naming;
 /// Each pass renews the pause. It ends by itself if the agent stops.
 const PAUSE_FOR: Duration = Duration::from_secs(15);
 
+/// Each attempt takes two seconds.
+const RESUMES_MAX: u32 = 300;
+
 #[derive(Debug, Default)]
 struct Task {
     pid: Arc<OnceLock<i32>>,
@@ -88,7 +91,10 @@ fn is_timeout(error: &ControlError) -> bool {
 async fn set_paused(runtime: Runtime, id: TaskId, is_paused: bool) {
     if !is_paused {
         // A supervisor of 0.2.0 ends only a pause that has not timed out.
-        while runtime.end_snapshot(&id).await.is_err() {
+        for _ in 0..RESUMES_MAX {
+            if runtime.end_snapshot(&id).await.is_ok() {
+                break;
+            }
             if !runtime.begin_snapshot(&id, PAUSE_FOR).await.is_err_and(|error| is_timeout(&error))
             {
                 let _has_ended = runtime.end_snapshot(&id).await;

@@ -70,7 +70,10 @@ pub(super) fn job(
 ) -> Result<StackJob, Complaint> {
     let (deployed, endpoints) =
         (ProjectJob::current(site.deployed, service), keys.left["networks"].clone());
-    let is_swarm_job = keys.left["deploy"]["mode"] == "replicated-job";
+    // A job that is deployed already must not change, or it would run again.
+    let forbids_retries = keys.left["deploy"]["restart_policy"]["condition"] == "none"
+        && deployed.is_none_or(|old| old.spec.runs_once());
+    let may_rerun = keys.left["deploy"]["mode"] == "replicated-job" && !forbids_retries;
     let (project, mut extension) = (keys.project, keys.take("x-starling"));
     let (name, is_process) = (project.job_name(service), extension["exec"] == true);
     let docker_access =
@@ -158,7 +161,7 @@ pub(super) fn job(
     } else {
         job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
         placement::place(&mut job, spread, site);
-        if !is_swarm_job
+        if !may_rerun
             && !["on_loss", "rerun", "reschedule", "heal"]
                 .iter()
                 .any(|field| keys.fields.contains_key(*field))

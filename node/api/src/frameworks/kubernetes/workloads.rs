@@ -50,7 +50,10 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
     it.set("namespace", meta(object, "namespace"));
     let template = match resource {
         Resource::Deployment | Resource::DaemonSet => service(&mut it, &spec, resource)?,
-        Resource::Job => batch(&mut it, &spec)?,
+        Resource::Job => {
+            it.set("rerun", (spec.value["backoffLimit"] == 0).then_some("never"));
+            batch(&mut it, &spec)?
+        }
         Resource::CronJob => {
             spec.allow(&[
                 "schedule",

@@ -271,7 +271,9 @@ fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
             .insert("array".to_owned(), job["TotalCompletions"].as_u64().unwrap_or(at_once).into());
         it.set("max_concurrent", at_once.into());
         let policy = take(left, "/TaskTemplate/RestartPolicy");
-        if policy["Condition"] != "none" {
+        if policy["Condition"] == "none" {
+            it.set("rerun", "never".into());
+        } else {
             it.set(
                 "restart",
                 format!("on-failure:{}", policy["MaxAttempts"].as_u64().unwrap_or(0)).into(),

@@ -151,7 +151,11 @@ impl Holder {
     /// the higher MAC address does. The last one yields too, since its rival is no member then.
     fn yields(&self, own: Mac, wish: &Floating) -> bool {
         self.conflict.as_ref().is_some_and(|conflict| {
-            let strength = 2 * u32::from(self.isolated == 0) + u32::from(own < conflict.rival);
+            // A rival that is to give the address up may not know that.
+            let strength = match wish.leaving.contains(&conflict.rival.0) {
+                true => 4,
+                false => 2 * u32::from(self.isolated == 0) + u32::from(own < conflict.rival),
+            };
             let patience = if wish.is_preferred { strength * PATIENCE_STEP } else { 0 };
             conflict.quiet == 0 && conflict.ticks >= patience
         })

@@ -1,0 +1,76 @@
+//! `cluster`: the settings that all nodes share.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use starling_api::times;
+use starling_api::types::settings::Settings;
+
+use super::monitoring::report;
+use crate::cli::errors::Failed;
+use crate::cli::output::{Format, Output};
+use crate::client::{Client, Patience};
+
+const PATH: &str = "/v1/settings";
+
+pub(crate) const ABOUT: &str = "Examples:\n  \
+    starling cluster settings\n  \
+    starling cluster configure --lost-after 20s";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Print the settings
+    Settings,
+    /// Change some settings, and keep the others
+    Configure(ConfigureArgs),
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+pub(crate) struct ConfigureArgs {
+    /// Silence after which a node's tasks are replaced, from 5s to 1h; initially 5s
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    lost_after: Option<Duration>,
+    /// How much longer a node waits that loses its link, or all its peers at once; initially 60s
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    isolation_delay: Option<Duration>,
+    /// Longest silence allowed to a node that was falsely declared lost; initially 30s
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    flap_delay: Option<Duration>,
+    /// Send the effects of a node's failure within its alert; initially true
+    #[arg(long, value_name = "BOOL")]
+    group_alerts: Option<bool>,
+}
+
+pub(crate) async fn run(
+    command: ClusterCommand,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    if let ClusterCommand::Configure(args) = command {
+        let change = Settings {
+            lost_after_s: args.lost_after.map(times::seconds_up),
+            isolation_delay_s: args.isolation_delay.map(times::seconds_up),
+            flap_delay_s: args.flap_delay.map(times::seconds_up),
+            group_alerts: args.group_alerts,
+        };
+        let answer = client.post(PATH, &change, Patience::Ordinary).await?;
+        return report(&answer, out, |_| "changed the cluster's settings".to_owned());
+    }
+    let answer = client.get(PATH).await?;
+    if out.format == Format::Json {
+        out.json(answer.bytes())?;
+        return Ok(0);
+    }
+    let settings: Settings = answer.parse()?;
+    let seconds = |value: Option<u64>| value.map(|value| format!("{value}s"));
+    for (name, value) in [
+        ("lost-after", seconds(settings.lost_after_s)),
+        ("isolation-delay", seconds(settings.isolation_delay_s)),
+        ("flap-delay", seconds(settings.flap_delay_s)),
+        ("group-alerts", settings.group_alerts.map(|value| value.to_string())),
+    ] {
+        out.line(&format!("{name:<17}{}", value.unwrap_or_default()))?;
+    }
+    Ok(0)
+}
