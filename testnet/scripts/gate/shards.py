@@ -4,7 +4,7 @@ import zlib
 
 import pytest
 
-SHARDS = (1, 2, 3)
+SHARDS = (1, 2, 3, 4, 5, 6)
 
 
 def shard_of(item: pytest.Item) -> int | None:
