@@ -22,6 +22,7 @@ mod link;
 pub mod load;
 mod mixed;
 mod mutant;
+mod partial;
 pub mod ring;
 mod rumours;
 mod schedule;

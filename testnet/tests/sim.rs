@@ -91,6 +91,8 @@ fn every_judge_catches_its_mutant() {
             Judge::Bounds => trial(),
             Judge::Commits
             | Judge::Data
+            | Judge::Harm
+            | Judge::Fitness
             | Judge::Originals
             | Judge::Rules
             | Judge::Offers

@@ -231,7 +231,7 @@ const AGENT_LAYERS: [&[&str]; 16] = [
     &["access"],
     &["store"],
     &["agent"],
-    &["peer"],
+    &["fitness", "peer"],
     &["usage"],
     &["objects"],
     &["images"],

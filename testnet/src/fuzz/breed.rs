@@ -125,6 +125,9 @@ fn advert(log: LogId) -> Advert {
     let (free, wall) = (Resources::new(1000, 1 << 30), WallTime(1));
     let details = Some(Box::new(Details {
         problems: None,
+        conditions: Some([gossip_core::condition::NodeCondition::DiskHung].into()),
+        memory_headroom: Some(6),
+        memory_used: vec![(7, 8)],
         platform: Some("linux/riscv64".to_owned()),
         pools: "port".parse().into_iter().map(|name| (name, 5)).collect(),
         disk: Some(Disk { free: 1, all: 2 }),

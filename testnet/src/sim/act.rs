@@ -1,8 +1,20 @@
 //! What can happen in a run, and how it is told to people.
 
+use gossip_core::condition::NodeCondition;
 use starling_core::effect::Description;
 
 use super::link::Pairs;
+
+/// A fault of one host or link, while everything else works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoneFault {
+    Flap(usize),
+    SwitchRestart,
+    HungDisk(usize),
+    Unfit(usize),
+    /// The host loses its power after a leak.
+    Leak(usize),
+}
 
 /// One line of the plan.
 #[derive(Clone, Debug)]
@@ -29,6 +41,14 @@ pub(super) enum Act {
     Unclog(usize),
     /// The host's disk is full, or has room again.
     Fill(usize, bool),
+    /// No write of the host ends, or they do again.
+    Hang(usize, bool),
+    /// The host observes this symptom, or no longer does.
+    Symptom(usize, NodeCondition, bool),
+    /// A replica on the host uses more memory than most hosts have left, or all use little again.
+    Leak(Option<usize>),
+    /// From now on this is the only fault, or there may be any.
+    Alone(Option<LoneFault>),
     /// The host's next sync fails, which ends its agent.
     FailSync(usize),
     /// The host's time of day is so many milliseconds ahead.
@@ -70,8 +90,15 @@ impl std::fmt::Display for Act {
             Act::Freeze(host) => (host, "freezes"),
             Act::Thaw(host) => (host, "thaws"),
             Act::Clog(host) => (host, "has a slow disk"),
-            Act::Unclog(host) | Act::Fill(host, false) => (host, "has a good disk"),
+            Act::Unclog(host) | Act::Hang(host, false) | Act::Fill(host, false) => {
+                (host, "has a good disk")
+            }
             Act::Fill(host, true) => (host, "has a full disk"),
+            Act::Hang(host, true) => (host, "has a hung disk"),
+            Act::Symptom(host, symptom, is_present) => {
+                (host, &*format!("{}: {is_present}", symptom.as_str()))
+            }
+            Act::Leak(Some(host)) => (host, "has a leaking task"),
             Act::FailSync(host) => (host, "will fail its next sync"),
             Act::SetClock(host, ms) => (host, &*format!("is {ms} ms ahead")),
             Act::Join(host) => (host, "joins"),

@@ -47,6 +47,8 @@ pub(super) enum Mail {
     Written,
     /// The room on its disk is another.
     Room(Room),
+    /// Its host has measured something.
+    Observed(Box<starling_core::effect::Input>),
     /// A mutant's lie about a write.
     Lie(u64),
     /// It is time to compare logs with somebody.

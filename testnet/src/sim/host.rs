@@ -5,6 +5,7 @@
 //! effects. Must never do anything that the real agent could not do.
 
 mod frameworks;
+mod health;
 mod runtime;
 mod shell;
 mod sidecars;
@@ -55,6 +56,7 @@ pub(super) struct Host {
     agent: Option<Agent>,
     frozen: bool,
     clogged: bool,
+    health: health::HostHealth,
     is_full: bool,
     pub(super) fails_sync: bool,
     /// It has not joined yet, or is gone for good.
@@ -103,6 +105,7 @@ impl Host {
             frozen: false,
             clogged: false,
             is_full: false,
+            health: Default::default(),
             fails_sync: false,
             is_absent: false,
             ahead_ms: 0,
@@ -218,6 +221,8 @@ impl Host {
         air.note(Some(self.index), || "the agent dies".to_owned());
         self.frozen = false;
         self.inbox.clear();
+        // An agent cannot start on a hung disk, so the next one finds it working.
+        self.health = Default::default();
         air.bench.reboots.disturbed(self.index);
         if self.journal.crash(&mut air.dice) {
             air.bench.reach(Situation::Torn);
@@ -329,6 +334,10 @@ impl Host {
                     self.step(air, Input::Tick);
                 }
             }
+            Mail::Written if self.health.stuck_writes.is_some() => {
+                self.health.stuck_writes.iter_mut().for_each(|count| *count += 1)
+            }
+            Mail::Observed(input) => self.step(air, *input),
             Mail::Written if self.fails_sync => {
                 air.bench.reach(Situation::SyncFailed);
                 self.kill_agent(air);

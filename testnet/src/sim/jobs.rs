@@ -243,7 +243,7 @@ fn spec(number: u64, kind: JobKind, count: u32, ask: Resources, stop_grace_ms: u
         .then_some(Restart::OnFailure { most: Some(RESTARTS_MAX) });
     let task = TaskSpec { resources: ask, stop_grace_ms, restart, ..TaskSpec::of(run) };
     // Explicit, so that both policies are simulated: some jobs are changed to `Original` later.
-    let heal = (kind == JobKind::Service).then_some(Heal::Replacement);
+    let heal = Some(Heal::Replacement);
     JobSpec { heal, ..JobSpec::of_task(format!("job-{number}"), kind, count, task) }
 }
 
@@ -257,7 +257,7 @@ pub(super) fn life(dice: &mut Seeded, now: u64, service: bool) -> Option<(u64, T
         return (falls && now + after < HEAL_AT).then_some((after, end));
     }
     let end = match dice.below(20) {
-        0 => TaskEnd::Signalled { signal: 11 },
+        0 => TaskEnd::signalled(11),
         1..=3 => TaskEnd::Exited { code: 1 },
         _ => TaskEnd::Exited { code: 0 },
     };

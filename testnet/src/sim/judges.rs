@@ -12,9 +12,11 @@ pub(super) mod copies;
 mod data;
 mod exits;
 mod fair;
+mod fitness;
 mod frameworks;
 mod gangs;
 mod gaps;
+mod harm;
 mod joined;
 mod once;
 mod originals;
@@ -100,6 +102,10 @@ pub enum Judge {
     Offers,
     /// A framework gets each task's updates in order, up to the terminal one.
     Deliveries,
+    /// One fault harms no healthy task.
+    Harm,
+    /// Work goes to fit nodes.
+    Fitness,
 }
 
 impl fmt::Display for Judge {
@@ -125,6 +131,8 @@ impl fmt::Display for Judge {
             Judge::Bounds => "as planned",
             Judge::Data => "data stays with its task",
             Judge::Originals => "healthy originals stay",
+            Judge::Harm => "healing does no harm",
+            Judge::Fitness => "work is on fit nodes",
             Judge::Rules => "job rules hold",
             Judge::Offers => "no leaked offer",
             Judge::Deliveries => "no lost update",
@@ -167,6 +175,7 @@ pub(super) struct Bench {
     pub(super) is_mixed: bool,
     pub(super) homes: data::Homes,
     healthy: originals::Healthy,
+    pub(super) harm: harm::Harm,
     deliveries: frameworks::Deliveries,
     /// Hosts that their users want to be empty, whatever that interrupts.
     pub(super) emptied: BTreeSet<usize>,
@@ -223,6 +232,8 @@ impl Bench {
         self.judge_again(at, &name.0);
         self.judge_once(at, host, name);
         self.judge_gang(at, name);
+        self.check_takeover(at, host, name);
+        self.check_placement(at, host, name);
         self.judge_home(at, host, &name.0.slot);
         let tasks = self
             .sight

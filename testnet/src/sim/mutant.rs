@@ -6,12 +6,16 @@
 
 use std::str::FromStr;
 
+use gossip_core::codec;
 use gossip_core::container::NetworkSpec;
 use gossip_core::fact::{Claim, ClaimState, Entry, Record, TaskEnd, Update};
 use gossip_core::id::NodeId;
+use gossip_core::intent::JobIntent;
 use gossip_core::lease::Word;
 use gossip_core::log::LogId;
 use gossip_core::market::Message;
+use gossip_core::object::{Blob, Body, ObjectUpdate};
+use gossip_core::settings::ClusterSettings;
 use gossip_core::slot::ClaimRank;
 use gossip_core::spec::{JobSpec, OnLoss, Program};
 use starling_core::core::{Finds, Found};
@@ -77,10 +81,19 @@ pub enum Mutant {
     ForgetUpdates,
     /// It appends the objects and the jobs of a commit separately.
     SplitCommit,
+    /// A node that is cut off takes the others' work at once.
+    HastyTakeover,
+    /// It bids by reservations alone.
+    IgnoreUsage,
+    /// It takes itself for fit whatever its host observes.
+    IgnoreConditions,
 }
 
 /// All flaws with their names and the judge that catches each.
-pub const MUTANTS: [(&str, Mutant, super::Judge); 28] = [
+pub const MUTANTS: [(&str, Mutant, super::Judge); 31] = [
+    ("hasty-takeover", Mutant::HastyTakeover, super::Judge::Harm),
+    ("ignore-usage", Mutant::IgnoreUsage, super::Judge::Harm),
+    ("ignore-conditions", Mutant::IgnoreConditions, super::Judge::Fitness),
     ("split-commit", Mutant::SplitCommit, super::Judge::Commits),
     ("ignore-volumes", Mutant::IgnoreVolumes, super::Judge::Data),
     ("keep-replacement", Mutant::KeepReplacement, super::Judge::Originals),
@@ -137,6 +150,8 @@ impl Mutant {
     pub(super) fn tell(self, me: NodeId, input: Input) -> Option<Input> {
         match (self, input) {
             (Mutant::NeverYield, Input::Market { message: Message::Ready { .. }, .. }) => None,
+            (Mutant::IgnoreUsage, Input::Memory(_))
+            | (Mutant::IgnoreConditions, Input::Symptoms(_)) => None,
             (Mutant::Denial, Input::Judged(verdict)) => Some(Input::Market {
                 from: verdict.node,
                 message: Message::Away { for_ms: 60_000 },
@@ -210,6 +225,9 @@ impl Mutant {
 
     /// What a starting core is told of the past instead.
     pub(super) fn recall(self, me: NodeId, past: &mut Vec<(LogId, Update)>, found: &mut Finds) {
+        if self == Mutant::HastyTakeover {
+            past.extend(no_isolation_delay(me).into_iter().flatten());
+        }
         if self == Mutant::Oversight {
             let lost = Found::Ended(TaskEnd::Lost { reason: "nobody looked".to_owned() });
             let ended = found.values_mut().filter(|(_, it)| *it != Found::Running);
@@ -232,6 +250,17 @@ impl Mutant {
         }
         entries
     }
+}
+
+fn no_isolation_delay(node: NodeId) -> Option<[(LogId, Update); 2]> {
+    let (object, settings) =
+        (ClusterSettings::object(), ClusterSettings { isolation_delay_s: 0, ..Default::default() });
+    let (id, data) = (object.id(), Some(Blob(codec::to_cbor(&settings).ok()?)));
+    let body = Body { object, counter: 1, at: Default::default(), data };
+    let (version, _) = body.encode().ok()?;
+    let history = JobIntent { generations: [version].into(), ..Default::default() };
+    let parts = [ObjectUpdate::Body(version, body.into()), ObjectUpdate::History(history)];
+    Some(parts.map(|part| (LogId { node, start: 0, nonce: 0 }, Update::Object(id, part))))
 }
 
 /// The same, with all specs that it brings changed so.

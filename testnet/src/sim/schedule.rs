@@ -12,7 +12,7 @@ use std::ops::Range;
 use super::act::{Act, open};
 use super::dice::Seeded;
 use super::link::{Pairs, between};
-use super::{HEAL_AT, HEAL_MS_MAX, STOP_AT, WARM_UP, Weather};
+use super::{HEAL_AT, HEAL_MS_MAX, STOP_AT, WARM_UP, Weather, partial};
 use starling_core::effect::{Description, Dice, Drain};
 
 /// Acts with their times.
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    fn mixed_users(&mut self, dice: &mut Seeded, jobs: usize) {
+    fn mixed_users(&mut self, dice: &mut Seeded, jobs: usize, from: u64) {
         self.fixed.extend([
             (300, Act::SetQuota),
             (HEAL_AT + HEAL_MS_MAX / 3, Act::Settle),
@@ -47,7 +47,7 @@ impl Plan {
             };
             self.fixed.push((dice.range(low, high), Act::Submit(job)));
             if dice.chance(300) {
-                self.faults.push(vec![(dice.range(WARM_UP, HEAL_AT), Act::Change(job))]);
+                self.faults.push(vec![(dice.range(from, HEAL_AT), Act::Change(job))]);
             }
         }
     }
@@ -58,12 +58,19 @@ impl Plan {
             Weather::Storm => {
                 plan.users(dice, jobs);
                 plan.storm(dice, hosts, WARM_UP);
-                plan.members(dice, hosts);
+                plan.members(dice, hosts, WARM_UP);
             }
             Weather::Mixed => {
-                plan.mixed_users(dice, jobs);
-                plan.storm(dice, hosts, WARM_UP);
-                plan.members(dice, hosts);
+                let from = if dice.chance(500) { partial::ALONE_UNTIL } else { WARM_UP };
+                plan.mixed_users(dice, jobs, from);
+                plan.faults.extend((from > WARM_UP).then(|| partial::alone(dice, hosts)));
+                for _ in 0..dice.below(4) {
+                    let at = dice.range(from, HEAL_AT - 1000);
+                    let acts = partial::draw(dice, hosts, at).1.into_iter();
+                    plan.faults.push(acts.map(|(at, act)| (at.min(HEAL_AT - 1), act)).collect());
+                }
+                plan.storm(dice, hosts, from);
+                plan.members(dice, hosts, from);
             }
             Weather::Calm => {
                 plan.users(dice, jobs);
@@ -120,16 +127,16 @@ impl Plan {
     }
 
     /// Where enough others are there for most witnesses to be.
-    fn members(&mut self, dice: &mut Seeded, hosts: usize) {
+    fn members(&mut self, dice: &mut Seeded, hosts: usize, from: u64) {
         if hosts < 5 {
             return;
         }
         if dice.chance(250) {
-            self.faults.push(vec![(dice.range(WARM_UP, HEAL_AT), Act::Join(hosts - 1))]);
+            self.faults.push(vec![(dice.range(from, HEAL_AT), Act::Join(hosts - 1))]);
         }
         if dice.chance(250) {
-            // Soon enough for its last packets to arrive before it is judged what is known.
-            let (host, at) = (dice.index(hosts - 1), dice.range(WARM_UP, HEAL_AT - 10_000));
+            // Soon enough to be declared lost before the faults end, even if its link flapped before.
+            let (host, at) = (dice.index(hosts - 1), dice.range(from, HEAL_AT - 35_000));
             let removal = dice.chance(500).then(|| (dice.range(at, HEAL_AT), Act::Remove(host)));
             self.faults.push([(at, Act::Retire(host))].into_iter().chain(removal).collect());
         }

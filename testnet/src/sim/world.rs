@@ -14,6 +14,7 @@ use gossip_core::resources::Resources;
 use gossip_core::sign::Key;
 use gossip_core::spec::{JobKind, OnLoss};
 use starling_core::effect::Ask;
+use starling_core::worker::memory::MemoryUse;
 
 use super::act::{self, Act};
 use super::air::{Air, Event, Mail};
@@ -202,6 +203,21 @@ impl World {
             Act::Clog(host) => self.hosts[host].clog(true),
             Act::Unclog(host) => self.hosts[host].clog(false),
             Act::Fill(host, is_full) => self.hosts[host].fill(air, is_full),
+            Act::Hang(host, is_hung) => {
+                if !is_hung {
+                    air.bench.check_work_has_left(air.now, host);
+                }
+                self.hosts[host].hang(air, is_hung);
+            }
+            Act::Symptom(host, symptom, is_present) => {
+                air.bench.harm.failed_disks.extend(symptom.is_disk_failure().then_some(host));
+                self.hosts[host].observe(air, symptom, is_present)
+            }
+            Act::Leak(host) => self.leak(host),
+            Act::Alone(fault) => {
+                let present = self.hosts.iter().filter(|host| !host.is_absent).count();
+                air.bench.begin_lone_fault(fault, present)
+            }
             Act::FailSync(host) => self.hosts[host].fails_sync = true,
             Act::SetClock(host, ahead_ms) => self.hosts[host].ahead_ms = ahead_ms,
             Act::Join(host) => {
@@ -252,6 +268,22 @@ impl World {
                     self.add_ask(ask);
                 }
             }
+        }
+    }
+
+    /// Only the first host has the memory for a replacement.
+    fn leak(&mut self, leaking: Option<usize>) {
+        let (bench, limit) = (&mut self.air.bench, mixed::CAPACITY.memory_bytes);
+        let tasks = leaking.into_iter().flat_map(|host| self.hosts[host].tasks.names());
+        let task = tasks
+            .map(|(id, _)| id)
+            .find(|id| bench.sight.is_service(&id.slot.job) && bench.runs_anywhere(&id.slot));
+        bench.harm.leak = task.as_ref().map(|id| id.slot.clone());
+        for (index, host) in self.hosts.iter_mut().enumerate() {
+            let own = task.iter().filter(|_| leaking == Some(index));
+            let tasks = own.map(|id| (id.clone(), (limit / 2, limit / 2))).collect();
+            let available = if index == 0 || task.is_none() { limit } else { limit / 4 };
+            host.measure(&mut self.air, MemoryUse { limit, available, tasks });
         }
     }
 

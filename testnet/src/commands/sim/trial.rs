@@ -51,7 +51,7 @@ fn planned(starling: &Path, file: &Path) -> io::Result<Vec<JobSpec>> {
 pub(super) fn table(specs: &[JobSpec], summary: &Summary) -> String {
     let mut rows = vec![cells(["JOB", "WORST GAP", "PROMISED", "WORST OVERLAP", "PROMISED"])];
     for spec in specs {
-        let (name, promise) = (spec.reference(), Promise::of(spec));
+        let (name, promise) = (spec.reference(), Promise::of(spec, &Default::default()));
         let or = |ms: Option<u64>, word: &str| ms.map_or(word.to_owned(), seconds);
         rows.push(match summary.worst.get(&name) {
             None => vec![name, "never ran".to_owned()],

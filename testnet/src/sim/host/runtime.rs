@@ -137,8 +137,8 @@ impl Host {
         let end = match (heeds, air.dice.chance(100)) {
             _ if !air.bench.sight.is_service(&name.0.slot.job) => TaskEnd::Stopped,
             (true, true) => TaskEnd::Exited { code: 0 },
-            (true, false) => TaskEnd::Signalled { signal: 15 },
-            (false, _) => TaskEnd::Signalled { signal: 9 },
+            (true, false) => TaskEnd::signalled(15),
+            (false, _) => TaskEnd::signalled(9),
         };
         let (host, boot, name) = (self.index, self.boot, name.clone());
         air.after(after, Event::Exits { host, boot, name, end });

@@ -75,8 +75,9 @@ impl Host {
                     let Some(agent) = &mut self.agent else { return };
                     agent.advert_number += 1;
                     let (log, number) = (agent.log, agent.advert_number);
+                    let details = air.bench.is_mixed.then(|| agent.core.details().into());
                     let next = self.journal.next(&log);
-                    let (wall, details) = (self.wall(air.now), None);
+                    let wall = self.wall(air.now);
                     let advert = Advert {
                         log,
                         next,

@@ -48,12 +48,7 @@ impl Host {
             self.later(
                 air,
                 takes,
-                Mail::Sidecar(SidecarEvent(
-                    id,
-                    name,
-                    start,
-                    Some(TaskEnd::Signalled { signal: 15 }),
-                )),
+                Mail::Sidecar(SidecarEvent(id, name, start, Some(TaskEnd::signalled(15)))),
             );
         }
     }

@@ -58,7 +58,7 @@ impl Bench {
 
     fn befell(&mut self, at: u64, slot: &SlotId, mut seen: Worst) {
         let Some(spec) = self.sight.spec(&slot.job).filter(|_| self.is_trial) else { return };
-        let (name, promise) = (spec.reference(), Promise::of(spec));
+        let (name, promise) = (spec.reference(), Promise::of(spec, &Default::default()));
         // Its copies are told apart by their nodes, and not by their numbers.
         seen.overlap_ms.take_if(|_| spec.global);
         self.bounds.worst.entry(name.clone()).or_default().add(seen);

@@ -15,6 +15,7 @@ impl Bench {
     /// A host's agent ordered its copy of a slot to stop.
     pub(crate) fn stop_ordered(&mut self, at: u64, host: usize, name: &TaskName) {
         self.exits.stop_ordered(host, name);
+        self.check_stop(at, host, name);
         self.judge_original(at, host, name);
         let slot = &name.0.slot;
         let running = self.sight.ordered(host, name);

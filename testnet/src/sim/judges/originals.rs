@@ -22,6 +22,10 @@ impl Healthy {
         self.since.entry((host, name.clone())).or_insert(at);
     }
 
+    pub(super) fn contains(&self, host: usize, name: &TaskName) -> bool {
+        self.since.contains_key(&(host, name.clone()))
+    }
+
     /// Returns since when it was healthy, if it was.
     pub(super) fn end(&mut self, at: u64, host: usize, name: &TaskName) -> Option<u64> {
         self.until.retain(|(_, until)| until + SEEN_MS >= at);
@@ -49,7 +53,9 @@ impl Bench {
         let slot = &name.0.slot;
         let is_default =
             self.sight.spec(&slot.job).is_some_and(|it| it.heal == Some(Heal::Original));
-        let is_excused = self.emptied.contains(&host) || self.homes.abandoned.contains(&host);
+        let is_excused = self.emptied.contains(&host)
+            || self.homes.abandoned.contains(&host)
+            || self.harm.failed_disks.contains(&host);
         if !self.is_mixed || !is_default || is_excused || !self.sight.is_wanted(slot) {
             return;
         }

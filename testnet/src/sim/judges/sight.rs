@@ -86,6 +86,10 @@ impl Sight {
         self.seen.insert(slot.clone(), at);
     }
 
+    pub(super) fn running(&self) -> impl Iterator<Item = (usize, TaskName)> {
+        self.live.values().flat_map(BTreeMap::keys).cloned()
+    }
+
     /// Slots that have tasks, with how many.
     pub(super) fn copies(&self) -> impl Iterator<Item = (&SlotId, usize)> {
         self.live.iter().map(|(slot, copies)| (slot, copies.len())).filter(|(_, count)| *count > 0)
