@@ -295,7 +295,11 @@ pub(crate) fn examine_all(
             let is_theirs = |name: &str| supervisor::is_prepared(name) || spare::is_spare(name);
             let is_left = |name: &&str| name.starts_with('.') && !is_theirs(name);
             if let Some(name) = name.to_str().filter(is_left) {
-                removal::remove(caller, tasks, name).map_err(unreadable)?;
+                let remove = match name.starts_with(crate::storage::DISCARDED) {
+                    true => removal::remove_in_background,
+                    false => removal::remove,
+                };
+                remove(caller, tasks, name).map_err(unreadable)?;
             }
             continue;
         };

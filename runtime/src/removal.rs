@@ -32,13 +32,29 @@ const ASKED: &str = "STARLING_REMOVE";
 
 /// Removes a directory below `tasks/` and all in it, whosever it is. Blocks.
 pub(crate) fn remove(caller: &Caller, tasks: &OwnedFd, name: &str) -> io::Result<()> {
+    remove_with(caller.program(), caller.path(), tasks, name)
+}
+
+/// For a tree that may take minutes to delete. If that fails, the next start tries again.
+pub(crate) fn remove_in_background(caller: &Caller, tasks: &OwnedFd, name: &str) -> io::Result<()> {
+    let (program, runtime) = (caller.program().to_owned(), caller.path().to_owned());
+    let (tasks, name) = (tasks.try_clone()?, name.to_owned());
+    let work = move || {
+        if let Err(error) = remove_with(&program, &runtime, &tasks, &name) {
+            tracing::warn!(%error, name, "cannot delete discarded storage");
+        }
+    };
+    std::thread::Builder::new().spawn(work).map(drop)
+}
+
+fn remove_with(program: &Path, runtime: &Path, tasks: &OwnedFd, name: &str) -> io::Result<()> {
     match remove_tree(tasks.as_fd(), name.as_bytes()) {
         Err(error) if is_others(&error) => {}
         removed => return removed,
     }
-    let status = Command::new(caller.program())
+    let status = Command::new(program)
         .arg("keeper")
-        .arg(caller.path())
+        .arg(runtime)
         .env_clear()
         .env(ASKED, name)
         .current_dir("/")

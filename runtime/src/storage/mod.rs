@@ -103,10 +103,13 @@ pub(crate) fn remove(caller: &Caller, owners: &BTreeSet<String>) -> io::Result<(
     theirs.try_for_each(|(_, path)| discard(caller, &path))
 }
 
+/// The prefix of trees that are being deleted.
+pub(crate) const DISCARDED: &str = ".old-storage-";
+
 /// Deletes a tree, including files of a rootless container's subordinate ids.
 pub(crate) fn discard(caller: &Caller, path: &Path) -> io::Result<()> {
     let tasks = caller.path().join(TASKS);
-    let name = format!(".old-storage-{}", record::unix_ns());
+    let name = format!("{DISCARDED}{}", record::unix_ns());
     match fs::rename(path, tasks.join(&name)) {
         Ok(()) => removal::remove(caller, &order::open_directory(&tasks)?, &name),
         // Volumes may be on a disk of their own.
