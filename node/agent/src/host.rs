@@ -162,7 +162,13 @@ pub(crate) fn warnings(layout: &Layout) -> Vec<String> {
     let uncapped = [("memory", enforced.memory), ("process ids", enforced.pids)];
     let uncapped: Vec<_> =
         uncapped.iter().filter(|(_, limit)| !limit.holds()).map(|(name, _)| *name).collect();
-    warnings.extend(uncapped.first().map(|_| format!("tasks are neither capped nor evicted when they use up this host's {}; see `starling doctor`", uncapped.join(" or "))));
+    if !uncapped.is_empty() {
+        warnings.push(format!(
+            "tasks are neither capped nor evicted when they use up this host's {}; \
+             see `starling doctor`",
+            uncapped.join(" or ")
+        ));
+    }
     warnings.extend(doctor::logout_warning(layout, &GROUND).filter(|_| !GROUND.lingers()));
     warnings
 }

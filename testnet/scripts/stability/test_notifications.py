@@ -9,6 +9,7 @@ from ..cluster import Cluster, Setup, load_busybox
 from ..common import wait_until
 from ..common.hosts import GATEWAY, partitioned, wait_for_members
 from ..kubernetes.kubectl import stays
+from ..network.lab import dropping
 from ..operations.receivers import recorder
 from ..operations.steps import api, on, problems, wait_for_problem
 from ..volumes.steps import eventually
@@ -143,3 +144,18 @@ def test_slow_crash_loop(cluster):
     wait_for_problem(cluster.hosts[1], "task_crashing", "slow", timeout=3 * CRASH_AFTER)
     [task] = cluster.first.items("ps", "slow")
     assert task["last_end"]["streak"] == 1
+
+
+def test_switch_restart_reports_no_node_as_lost(cluster, server):
+    n1, _, n3 = cluster.hosts
+    cluster.configure(flap_delay_s=0)
+    with dropping("meta protocol { ip, ip6, arp }"):
+        wait_for_problem(n3, "node_lost", n1.name)
+        time.sleep(FIRING_DELAY + 5)
+    wait_for_members(cluster.hosts)
+
+    def lost():
+        alerts = (alert for host in cluster.hosts for alert in fired(server, host.name))
+        return [alert for alert in alerts if alert["code"] == "node_lost"]
+
+    stays("the alerts", lost, [], FIRING_DELAY)

@@ -138,9 +138,13 @@ impl Sender {
             self.finish(now, &receiver, content, result);
         }
         let settings = |core: &Core, now: Now| {
-            (core.state().cluster_settings().group_alerts, silence::until(core, now.wall))
+            // An isolated node would report every healthy peer as lost.
+            let is_isolated =
+                core.state().nodes().any(|(node, _)| core.is_lost(node) && !core.is_given_up(node));
+            let is_held = is_isolated || silence::until(core, now.wall).is_some();
+            (core.state().cluster_settings().group_alerts, is_held)
         };
-        if let (is_grouped, None) = agent.store.look(settings).await? {
+        if let (is_grouped, false) = agent.store.look(settings).await? {
             let mut problems = alerts.problems.observe().await?.problems;
             for problem in problems.iter_mut().filter(|_| !is_grouped) {
                 (problem.caused_by, problem.effects) = (None, Vec::new());
