@@ -15,18 +15,19 @@ const FLAWED_SEEDS_MAX: u64 = 200;
 
 /// Where the rare ones were caught last: to try that first saves minutes. Changes to the cores
 /// outdate these; `every_judge_catches_its_mutant` prints the current ones.
-const CAUGHT_IN: [(Mutant, u64); 12] = [
-    (Mutant::KeepReplacement, 2),
-    (Mutant::NoRollback, 2),
-    (Mutant::ForgetUpdates, 3),
-    (Mutant::NoEpochOrder, 6),
-    (Mutant::StopOnSilence, 5),
+const CAUGHT_IN: [(Mutant, u64); 13] = [
+    (Mutant::IgnoreUsage, 8),
+    (Mutant::IgnoreConditions, 5),
+    (Mutant::NoEpochOrder, 11),
+    (Mutant::StopUnheard, 5),
+    (Mutant::StopOnSilence, 7),
+    (Mutant::HastyUpdate, 11),
     (Mutant::Impatience, 3),
     (Mutant::Forgiveness, 13),
     (Mutant::Credulity, 6),
-    (Mutant::Selfishness, 72),
+    (Mutant::Selfishness, 30),
     (Mutant::EarlyLeave, 5),
-    (Mutant::Oversight, 19),
+    (Mutant::Oversight, 6),
     (Mutant::Amnesia, 17),
 ];
 

@@ -6,6 +6,7 @@ use gossip_core::spec::{GroupSpec, JobKind, OnLoss};
 use super::{Bench, Judge};
 use crate::sim::WARM_UP;
 use crate::sim::act::LoneFault;
+use crate::sim::mixed::LIMITED;
 use crate::sim::tasks::TaskName;
 
 /// A task that was awarded before the fault has started by then.
@@ -23,7 +24,15 @@ impl Bench {
 
     pub(super) fn check_placement(&mut self, at: u64, host: usize, (id, start): &TaskName) {
         let is_unfit = self.harm.fault == Some(LoneFault::Unfit(host)) && self.harm.hosts > 1;
-        if is_unfit && *start == 0 && at > STARTED_BY_MS && self.runs_anywhere(&id.slot) {
+        // Fit nodes decline until they learn that a task's end has freed its quota.
+        let has_quota =
+            self.sight.spec(&id.slot.job).is_some_and(|spec| spec.namespace == LIMITED.0);
+        if is_unfit
+            && !has_quota
+            && *start == 0
+            && at > STARTED_BY_MS
+            && self.runs_anywhere(&id.slot)
+        {
             self.complain(
                 Judge::Fitness,
                 at,
