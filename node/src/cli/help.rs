@@ -64,7 +64,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 pub(crate) fn grouped(command: Command) -> Command {
     let text = text(&command);
     command.help_template(format!(
-        "{{about}}\n\nUsage: starling [OPTIONS] COMMAND …\n\n{text}Global options:\n{{options}}\n\n\
+        "{{about}}\nUsage: starling [OPTIONS] COMMAND …\n\n{text}Global options:\n{{options}}\n\n\
          `starling COMMAND --help` has examples. First: starling up && starling run --exec -- echo hello\n"
     ))
 }

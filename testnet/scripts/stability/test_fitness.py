@@ -112,6 +112,8 @@ def test_full_disk_refuses_tasks_and_holds_updates(cluster, holder, other):
         wait_for_condition(other, holder, "disk-full")
         listed = {node["name"]: node["details"]["conditions"] for node in other.items("node", "ls")}
         assert listed == {name: [] for name in cluster.names} | {holder.name: ["disk-full"]}
+        status = cluster.kubectl(other).get(f"node/{holder.name}")["status"]
+        assert {"type": "DiskPressure", "status": "True"} in status["conditions"]
         other.cli("update", "-d", "db", "-e", "VERSION=2")
         submit(other, "new", idle(1002), *on(holder))
         expect_address_to_leave(cluster, holder)

@@ -84,8 +84,19 @@ async fn ls(args: &LsArgs, client: &mut Client, out: Output) -> Result<u8, Faile
 
 fn nodes(list: &Listing<NodeView>) -> Table {
     let mut table = Table::new([
-        "NODE", "STATE", "CPU", "MEMORY", "GPUS", "TASKS", "LIMITS", "HEARD", "OVER", "RTT", "ID",
+        "NODE",
+        "STATE",
+        "CPU",
+        "MEMORY",
+        "GPUS",
+        "TASKS",
+        "LIMITS",
+        "HEARD",
+        "OVER",
+        "RTT",
+        "ID",
         "VERSION",
+        "CONDITIONS",
     ]);
     for node in &list.items {
         let me = if node.me { "*" } else { "" };
@@ -106,19 +117,23 @@ fn nodes(list: &Listing<NodeView>) -> Table {
             node.round_trip_us.map(times::show_way).unwrap_or_default(),
             node.id.short(),
             node.version.clone(),
+            conditions(node),
         ]);
     }
-    table
+    table.without_empty("CONDITIONS")
+}
+
+fn conditions(node: &NodeView) -> String {
+    let all = node.details.iter().flat_map(|details| details.conditions.iter().flatten());
+    all.map(|condition| condition.as_str()).collect::<Vec<_>>().join(",")
 }
 
 /// What keeps it from work says more than that it is there.
 fn state(node: &NodeView) -> &str {
     let disk = node.details.as_ref().and_then(|details| details.disk);
-    let condition = node.details.as_ref().and_then(|details| details.conditions.as_ref()?.first());
     match node.state.as_str() {
         "ready" if node.draining => "draining",
         "ready" if node.cordoned => "cordoned",
-        "ready" if condition.is_some() => condition.map_or("", |first| first.as_str()),
         "ready" if node.declines => "declining",
         "ready" if disk.is_some_and(|disk| disk.free < FULL_BELOW_BYTES) => "disk-full",
         state => state,

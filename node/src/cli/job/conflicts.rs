@@ -30,7 +30,7 @@ pub(crate) async fn run(client: &mut Client, out: Output) -> Result<u8, Failed> 
     }
     if any && out.format == Format::Human {
         out.note(" hint: the next change resolves it: starling update JOB, secret update, config update, \
-             namespace set or kubectl; of two with one name, remove one by its id");
+             namespace set, cluster configure or kubectl; of two with one name, remove one by its id");
     }
     Ok(0)
 }

@@ -51,8 +51,8 @@ impl JobSpec {
         self.witnesses = witnesses;
     }
 
-    /// What whoever takes it writes where no policy is said: a job keeps the task that ran
-    /// all along. It is written, so that agents of all versions order claims alike.
+    /// The policy that is stored when a job sets none: it keeps its original task.
+    /// It is stored so that agents of all versions order claims alike.
     pub fn implied_heal(&self) -> Option<Heal> {
         let is_replaced = self.on_loss == OnLoss::Replace;
         (is_replaced && !self.global && self.quota.is_none()).then_some(Heal::Original)

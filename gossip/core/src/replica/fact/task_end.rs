@@ -217,10 +217,16 @@ impl std::fmt::Display for TaskEnd {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             TaskEnd::Exited { code } => write!(f, "exited with {code}"),
-            TaskEnd::Signalled { evicted_for: Some(Shortage::Memory), .. } => f.write_str("evicted: its node ran out of memory; look for a leak, or reserve more with --memory"),
-TaskEnd::Signalled { evicted_for: Some(Shortage::Pids), .. } => f.write_str("evicted: its node ran out of process ids, and it had the most; set --pids-limit"),
-TaskEnd::Signalled { signal, .. } => write!(f, "killed by signal {signal}"),
-            TaskEnd::OutOfMemory => f.write_str("killed: out of memory; raise --memory"),
+            TaskEnd::Signalled { evicted_for: Some(Shortage::Memory), .. } => f.write_str(
+                "evicted: its node ran out of memory; look for a leak, or raise --memory",
+            ),
+            TaskEnd::Signalled { evicted_for: Some(Shortage::Pids), .. } => {
+                f.write_str("evicted: its node ran out of process ids; set --pids-limit")
+            }
+            TaskEnd::Signalled { signal, .. } => write!(f, "killed by signal {signal}"),
+            TaskEnd::OutOfMemory => {
+                f.write_str("killed: out of memory; look for a leak, or raise --memory")
+            }
             TaskEnd::Expired => f.write_str("killed: its deadline passed"),
             TaskEnd::TimedOut => f.write_str("stopped at its --time-limit"),
             TaskEnd::NotStarted { reason, .. } => write!(f, "could not be started: {reason}"),

@@ -1,5 +1,6 @@
 //! Shows a member as a Kubernetes Node.
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::description::Description;
 use serde_json::{Value, json};
 use starling_core::view::NodeView;
@@ -38,7 +39,7 @@ pub(super) fn node(view: &NodeView) -> Value {
         "status": {
             "capacity": capacity,
             "allocatable": capacity,
-            "conditions": [condition("Ready", view.is_reachable())],
+            "conditions": conditions(view),
             "addresses": addresses,
             // Clients require all of these. Members do not share the empty ones.
             "nodeInfo": {
@@ -55,6 +56,25 @@ pub(super) fn node(view: &NodeView) -> Value {
             },
         },
     })
+}
+
+/// `Ready` comes first. The others are listed while they hold.
+fn conditions(view: &NodeView) -> Vec<Value> {
+    let advertised = view.details.as_ref().and_then(|details| details.conditions.as_ref());
+    let has = |wanted: NodeCondition| advertised.is_some_and(|all| all.contains(&wanted));
+    let is_ready =
+        view.is_reachable() && !has(NodeCondition::DiskHung) && !has(NodeCondition::DiskReadOnly);
+    let others = [
+        ("DiskPressure", NodeCondition::DiskFull),
+        ("MemoryPressure", NodeCondition::MemoryPressure),
+        ("PIDPressure", NodeCondition::PidPressure),
+        ("NetworkUnavailable", NodeCondition::TunnelDown),
+    ];
+    let others = others.into_iter().filter(|(_, ours)| has(*ours));
+    [condition("Ready", is_ready)]
+        .into_iter()
+        .chain(others.map(|(kind, _)| condition(kind, true)))
+        .collect()
 }
 
 /// The best of a node's addresses for other hosts.
