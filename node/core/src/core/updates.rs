@@ -81,7 +81,17 @@ impl Core {
             self.mark(now, users);
         }
         self.changed.add_steps(self.cluster.state(), log.node, &update);
+        // A card of an earlier start that arrives before this start's opening looks current until then.
+        let state = self.cluster.state();
+        let replaced = state
+            .log_of(&log.node)
+            .zip(state.node(&log.node))
+            .filter(|_| starts_anew && log.node == self.me())
+            .map(|(earlier, card)| (earlier, card.clone()));
         let touched = self.cluster.apply(log, update);
+        if let Some((earlier, card)) = replaced {
+            self.recall_volumes(earlier, &card);
+        }
         self.changed.add(self.cluster.state(), &touched);
         if matches!(touched, Touched::Node(..) | Touched::Members { .. }) {
             let jobs: Vec<_> = self.cluster.state().global_jobs().copied().collect();

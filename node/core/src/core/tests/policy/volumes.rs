@@ -172,3 +172,20 @@ fn a_new_volume_does_not_wait_for_the_node_that_accepted_its_job() {
         assert_eq!(cluster.places(), [(1, 1)]);
     }
 }
+
+#[test]
+fn a_restored_node_recalls_newer_volumes_before_and_after_its_log_opens() {
+    for is_early in [true, false] {
+        let mut cluster = Cluster::new(&[1000]);
+        let (backup, log) = (cluster.past(), cluster.logs[0]);
+        let mut card = cluster.cores[0].state().node(&log.node).expect("itself").clone();
+        let copy = gossip_core::volume::VolumeCopy::new(&log.node, "later", WallTime(1));
+        card.volumes.insert("later".to_owned(), copy);
+        cluster.add(0, 1000, 2, backup, &BTreeMap::new());
+        let position = if is_early { 0 } else { cluster.mail.len() };
+        cluster.mail.insert(position, (0, Input::Updates(vec![(log, Update::Card(card))])));
+        cluster.run(0);
+        let volumes = &cluster.cores[0].state().node(&log.node).expect("itself").volumes;
+        assert!(volumes.get("later").is_some_and(|copy| copy.missing.is_some()), "{is_early}");
+    }
+}
