@@ -4,10 +4,10 @@ import pytest
 
 from ..backups.repositories import install_rclone, s3_repository
 from ..backups.steps import configure
-from ..cluster import Setup, load_busybox
+from ..cluster import Setup, install_clients, load_busybox
 from ..common import apt_install, run, wait_until
 from ..hardware import Hardware, disk_filled
-from ..kubernetes.kubectl import stays
+from ..kubernetes.kubectl import LISTEN, stays
 from ..network.floating import ADDRESS, holders, only_holder
 from ..network.lab import dropping
 from ..operations import faults
@@ -34,6 +34,7 @@ def install():
     apt_install("busybox-static", "curl")
     faults.install()
     install_rclone()
+    install_clients()
 
 
 def prepare(cluster):
@@ -53,7 +54,14 @@ def reset(cluster):
 @pytest.fixture
 def cluster_setup():
     hosts = [Hardware()] * 3
-    return Setup(hosts=hosts, default_delays=True, install=install, prepare=prepare, reset=reset)
+    return Setup(
+        flags=(LISTEN,),
+        hosts=hosts,
+        default_delays=True,
+        install=install,
+        prepare=prepare,
+        reset=reset,
+    )
 
 
 @pytest.fixture
