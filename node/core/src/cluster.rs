@@ -298,7 +298,9 @@ impl Cluster {
             self.liveness.note_restart(log.node);
         }
         let touched = self.state.apply(log, update);
-        self.liveness.configure(self.state.cluster_settings());
+        if matches!(touched, Touched::Object { is_setting: true, .. }) {
+            self.liveness.configure(self.state.cluster_settings());
+        }
         touched
     }
 

@@ -142,6 +142,9 @@ impl Liveness {
     /// A word from `node` arrived.
     pub fn hear(&mut self, node: NodeId, now: Moment) -> Option<Verdict> {
         let outage = self.silence(&node, now).unwrap_or_default();
+        if outage > SILENT_AFTER {
+            self.check_isolation(now);
+        }
         let (was_isolated, is_blameless) =
             (self.isolation.end(now, outage), self.isolation.release(&node));
         let is_explained = self.restarted.remove(&node) || self.excused.contains_key(&node);
@@ -186,7 +189,8 @@ impl Liveness {
         out.extend(self.isolation.expire(now).map(Verdict::GivenUp));
     }
 
-    /// Called when a peer is about to be declared lost.
+    /// Called when a peer is about to be declared lost, and when a silent one returns: the first may
+    /// be back just before the others would be lost.
     fn check_isolation(&mut self, now: Moment) {
         let expected = self
             .heard
@@ -206,6 +210,18 @@ impl Liveness {
     /// Whether this node suspects its own link, and so leaves that peer's work alone.
     pub fn awaits(&self, node: &NodeId) -> bool {
         self.isolation.awaits(node)
+    }
+
+    /// Whether it suspects its own link, and still waits for some peer.
+    pub fn is_isolated(&self) -> bool {
+        self.isolation.deadline().is_some()
+    }
+
+    /// Whether a node would be lost by now, if neither a setting nor its flaps had extended the wait.
+    pub fn is_overdue(&self, node: &NodeId, now: Moment) -> bool {
+        self.silence(node, now) > Some(LOST_AFTER)
+            && !self.unheard.contains(node)
+            && !self.excused.contains_key(node)
     }
 
     /// How many recent outages a node's link had. It may be this node.

@@ -192,6 +192,11 @@ impl Core {
         self.cluster.is_given_up(node)
     }
 
+    /// Whether this node suspects its own link.
+    pub fn is_isolated(&self) -> bool {
+        self.cluster.liveness().is_isolated()
+    }
+
     pub fn node_conditions(&self, node: &NodeId) -> impl Iterator<Item = NodeCondition> + use<'_> {
         self.cluster.conditions(node)
     }

@@ -111,7 +111,7 @@ fn is_deciding_side(cluster: &Cluster) -> bool {
 fn begins(cluster: &Cluster, now: Now, job: &JobId, due: WallTime) -> bool {
     let rank = rendezvous::rank(job.as_bytes(), &cluster.me(), &cluster.alive()) as u64;
     let is_its_turn = now.wall.0 >= due.0.saturating_add(rank.saturating_mul(TURN_MS))
-        && !cluster.others().any(|node| cluster.liveness().awaits(&node));
+        && !cluster.liveness().is_isolated();
     let is_able = cluster.hindrance().is_none()
         && cluster.clock_is_off().is_none()
         && has_caught_up(cluster, now);

@@ -14,7 +14,9 @@ impl View<'_> {
     /// How fresh this node's view is.
     pub(crate) fn freshness(self, now: Moment) -> Freshness {
         let nodes: Vec<_> = self.cluster.state().nodes().collect();
-        let silent = nodes.iter().filter(|(id, _)| self.cluster.is_lost(id));
+        let silent = nodes.iter().filter(|(id, _)| {
+            self.cluster.is_lost(id) || self.cluster.liveness().is_overdue(id, now)
+        });
         let silent: Vec<_> = silent
             .map(|(id, card)| {
                 let seconds = self.cluster.silence(id, now).map_or(0, |silence| silence.as_secs());

@@ -139,9 +139,7 @@ impl Sender {
         }
         let settings = |core: &Core, now: Now| {
             // An isolated node would report every healthy peer as lost.
-            let is_isolated =
-                core.state().nodes().any(|(node, _)| core.is_lost(node) && !core.is_given_up(node));
-            let is_held = is_isolated || silence::until(core, now.wall).is_some();
+            let is_held = core.is_isolated() || silence::until(core, now.wall).is_some();
             (core.state().cluster_settings().group_alerts, is_held)
         };
         if let (is_grouped, false) = agent.store.look(settings).await? {

@@ -48,6 +48,18 @@ fn after_an_isolation_the_other_peers_get_time_to_reconnect() {
 }
 
 #[test]
+fn peers_get_time_to_reconnect_after_a_short_isolation() {
+    let mut cluster = serving(3);
+    cluster.dead = vec![1, 2];
+    cluster.run(3500);
+    let (first, second) = (cluster.logs[1].node, cluster.logs[2].node);
+    cluster.mail.push_back((0, Input::Heard(first)));
+    cluster.run(2500);
+    assert!(cluster.cores[0].is_lost(&second));
+    assert_eq!(cluster.places().len(), 1);
+}
+
+#[test]
 fn a_node_that_was_falsely_declared_lost_gets_more_patience() {
     let mut cluster = serving(3);
     let (originals, flapping) = (cluster.tasks.clone(), cluster.logs[2].node);
@@ -65,7 +77,10 @@ fn a_node_that_was_falsely_declared_lost_gets_more_patience() {
         0
     );
     cluster.dead.push(2);
-    assert!((19..25).contains(&seconds_to_heal(&mut cluster)));
+    cluster.run(7000);
+    assert!(!cluster.cores[0].is_lost(&flapping));
+    assert_eq!(cluster.cores[0].freshness(cluster.clock().moment).heard, 2);
+    assert!((12..18).contains(&seconds_to_heal(&mut cluster)));
 }
 
 #[test]
