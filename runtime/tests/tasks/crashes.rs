@@ -171,6 +171,16 @@ async fn a_claim_of_nobody_is_given_up_for_good() {
 }
 
 #[tokio::test]
+async fn the_next_agent_finishes_an_interrupted_deletion_of_storage() {
+    let stage = Stage::set().await;
+    let inner = stage.file(".old-storage-1", "data");
+    std::fs::create_dir_all(&inner).expect("created");
+    let (_stage, found) = Stage::reopen(stage.close()).await;
+    assert!(found.is_empty());
+    until("it is deleted", || !inner.parent().expect("a parent").exists()).await;
+}
+
+#[tokio::test]
 async fn a_task_of_another_boot_is_lost() {
     let mut stage = Stage::set().await;
     stage.start("a", "true").await;
