@@ -83,7 +83,7 @@ fn needs_decision(object: &Object) -> bool {
     object.has_conflict() && object.heads().any(|(_, it)| !automatic.contains(&&*it.object.kind))
 }
 
-/// The concurrent versions of all objects, without their values, except for policies.
+/// The concurrent versions of all objects, without their values, except for policies and settings.
 fn object_sides(core: &Core) -> Vec<Side> {
     let mut sides = Vec::new();
     for object in core.state().objects().filter(|it| needs_decision(it)) {
@@ -92,6 +92,9 @@ fn object_sides(core: &Core) -> Vec<Side> {
                 [("version", json!(version.counter)), ("deleted", json!(body.data.is_none()))];
             let policy = (body.object.kind == Kind::Namespace.as_str())
                 .then(|| ("policy", json!(body.value::<gossip_core::namespace::Policy>())));
+            let settings = (body.object.kind == Kind::Settings.as_str()).then(|| {
+                ("settings", json!(body.value::<gossip_core::settings::ClusterSettings>()))
+            });
             sides.push(Side {
                 job: body.object.id().0,
                 job_name: body.object.to_string(),
@@ -100,6 +103,7 @@ fn object_sides(core: &Core) -> Vec<Side> {
                 says: says
                     .into_iter()
                     .chain(policy)
+                    .chain(settings)
                     .map(|(field, value)| (field.to_owned(), value))
                     .collect(),
             });
