@@ -25,6 +25,8 @@ pub enum Step {
     Started,
     Checked(HealthState),
     Exited(i32),
+    /// It precedes the exit.
+    OutOfMemory,
     Removed,
 }
 
@@ -129,6 +131,9 @@ impl Changed {
         // The start of a short task is never recorded.
         if end.is_final() && end.has_run() && !earlier.is_some_and(is_running) {
             self.steps.push((slot.clone(), Step::Started));
+        }
+        if end.is_out_of_memory() {
+            self.steps.push((slot.clone(), Step::OutOfMemory));
         }
         self.steps.push((slot.clone(), Step::Exited(end.exit_code())));
     }

@@ -78,6 +78,7 @@ def test_fast_leak_is_killed(host):
     submit(host, "leak", FAST_LEAK, SERVICE, *on(host))
     end = first_end(host, "leak")
     assert (end["exit_code"], end["cause"]["kind"]) == (137, "out-of-memory")
+    wait_for_condition(host, host, "memory-pressure")
 
 
 @pytest.mark.breadth
@@ -87,6 +88,10 @@ def test_docker_reports_the_eviction(cluster, host):
         assert docker.exit_code("run", "--name=leak", BUSYBOX, "sh", "-c", LEAK) == 137
     state = docker.inspect("container", "leak")["State"]
     assert (state["OOMKilled"], state["ExitCode"]) == (True, 137)
+    flags = ("--since=0", "--until=0s", "--filter=container=leak", "--format={{.Action}}")
+    assert docker.cli("events", *flags).stdout.split()[-2:] == ["oom", "die"]
+    wait_for_condition(host, host, "memory-pressure")
+    assert docker.inspect("node", host.name)["Status"]["Message"] == "memory-pressure"
 
 
 @pytest.mark.breadth
@@ -132,6 +137,7 @@ def test_reserved_memory_sets_the_limit_of_all_tasks(cluster):
         return min(int(file.read_text()) for file in files if file.exists()) >> 20
 
     assert limit_mib() == MEMORY_MIB - 64 - MEMORY_MIB // 16
+    assert host.cli("up", "--reserved-memory=200", check=False).returncode == 2
     for mib in (200, 0):
         host.cli("down")
         host.cli("up", f"--reserved-memory={mib << 20}")

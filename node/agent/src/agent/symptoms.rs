@@ -46,6 +46,11 @@ impl Symptoms {
         }
     }
 
+    /// Reports a symptom that is already over.
+    pub(crate) fn note(&self, symptom: NodeCondition) {
+        self.state().seen.insert(symptom);
+    }
+
     pub(crate) fn begin_wait(&self, operation: DiskWait) {
         self.state().waits.entry(operation).or_default();
     }

@@ -226,6 +226,7 @@ impl Pod {
                 restarts: 0,
                 since: at,
                 last_exit: Some(exit_of(end)),
+                evicted_for: end.evicted_for(),
             };
         }
     }
@@ -345,6 +346,7 @@ impl Pod {
             _ => (Life::Due(now.moment + pause_after(container.streak)), ContainerPhase::Waiting),
         };
         (container.state.since, container.state.last_exit) = (now.wall, Some(exit_of(&end)));
+        container.state.evicted_for = end.evicted_for();
         container.streak = container.streak.saturating_add(1);
         container.last_end = Some(end.clone());
         match container.role {
@@ -365,6 +367,9 @@ impl Pod {
     pub(crate) fn failure(&self) -> Option<TaskEnd> {
         self.regular().find_map(|container| match (container.life, container.state.last_exit) {
             (Life::Finished, Some(Exit::Code(0))) => None,
+            (Life::Finished, _) if container.state.evicted_for.is_some() => {
+                container.state.evicted_for.map(TaskEnd::evicted)
+            }
             (Life::Finished, Some(Exit::Code(code))) => Some(TaskEnd::Exited { code }),
             (Life::Finished, Some(Exit::OutOfMemory)) => Some(TaskEnd::OutOfMemory),
             _ => Some(TaskEnd::Lost {

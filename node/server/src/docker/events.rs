@@ -94,6 +94,7 @@ fn of_transition(call: &Call, Transition { at, subject, step }: &Transition) -> 
             attributes["exitCode"] = code.to_string().into();
             "die"
         }
+        Step::OutOfMemory => "oom",
         Step::Removed => "destroy",
     };
     let at_ns = at.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()?;

@@ -146,6 +146,8 @@ async fn nodes(call: &Call) -> Result<Vec<Value>, Refusal> {
             .details
             .as_ref()
             .and_then(|it| gossip_core::container::architecture_of(it.platform.as_deref()?));
+        let conditions = it.details.iter().flat_map(|details| &details.conditions).flatten();
+        let message = Vec::from_iter(conditions.map(|condition| condition.as_str())).join(", ");
         let resources = json!({
             "NanoCPUs": it.capacity.cpu_milli * 1_000_000,
             "MemoryBytes": it.capacity.memory_bytes,
@@ -167,6 +169,7 @@ async fn nodes(call: &Call) -> Result<Vec<Value>, Refusal> {
             },
             "Status": {
                 "State": if it.is_reachable() { "ready" } else { "down" },
+                "Message": message,
                 "Addr": address,
             },
             "ManagerStatus": {

@@ -420,7 +420,15 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
 }
 
 fn parse_reserve(text: &str) -> Result<u64, String> {
-    if text == "0" { Ok(0) } else { parse_bytes(text).map_err(|error| error.to_string()) }
+    if text == "0" {
+        return Ok(0);
+    }
+    match parse_bytes(text).map_err(|error| error.to_string())? {
+        bytes if bytes < 1 << 20 => {
+            Err("less than 1 MiB protects nothing; add a unit, as in 200m".to_owned())
+        }
+        bytes => Ok(bytes),
+    }
 }
 
 /// The agent that answers in these places, if one does.

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::fact::Shortage;
 use crate::moment::WallTime;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,9 @@ pub struct ContainerState {
     pub since: WallTime,
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     pub last_exit: Option<Exit>,
+    /// Set if its node caused that exit.
+    #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
+    pub evicted_for: Option<Shortage>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

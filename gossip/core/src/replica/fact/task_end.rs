@@ -127,6 +127,10 @@ impl TaskEnd {
         Self::Signalled { signal: 9, evicted_for: Some(shortage) }
     }
 
+    pub fn evicted_for(&self) -> Option<Shortage> {
+        if let Self::Signalled { evicted_for, .. } = self { *evicted_for } else { None }
+    }
+
     /// Whether the kernel or its node killed it for lack of memory.
     pub fn is_out_of_memory(&self) -> bool {
         *self == Self::OutOfMemory || *self == Self::evicted(Shortage::Memory)

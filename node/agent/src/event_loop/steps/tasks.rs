@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::fact::{TaskEnd, Update};
 use gossip_core::id::JobId;
 use gossip_core::log::LogId;
@@ -15,6 +16,7 @@ use runtime::TaskId;
 use starling_core::effect::{Effect, Input};
 use starling_core::event::What;
 use starling_core::ledger::AllocationId;
+use starling_core::worker::allocation::Allocation;
 
 use super::{Done, Running};
 use crate::host::budget;
@@ -38,6 +40,10 @@ impl Running {
                 let evicted_for =
                     self.parts.agent.symptoms.take_eviction(&id).filter(|_| end.exit_code() != 0);
                 let end = evicted_for.map_or_else(|| naming::task_end(&end), TaskEnd::evicted);
+                // The kernel has ended a shortage before the agent could measure it.
+                if end == TaskEnd::OutOfMemory && self.has_no_memory_limit(&id) {
+                    self.parts.agent.symptoms.note(NodeCondition::MemoryPressure);
+                }
                 match self.tasks.get(&id) {
                     Some(id) => vec![Input::Ended { id: id.clone(), end }],
                     None => self.sidecar_ended(&id, end).into_iter().collect(),
@@ -46,21 +52,28 @@ impl Running {
         }
     }
 
+    fn allocation_of(&self, task: &TaskId) -> Option<&Allocation> {
+        let (tender, index, ..) = naming::parse(task)?;
+        self.core
+            .allocations()
+            .values()
+            .find(|own| (own.id.epoch.tender, own.id.slot.index) == (tender, index))
+    }
+
+    fn has_no_memory_limit(&self, task: &TaskId) -> bool {
+        let group = self.allocation_of(task).and_then(|own| {
+            self.core.state().spec(&own.claim.generation.spec)?.group(&own.id.slot.group)
+        });
+        group.is_some_and(|group| group.tasks.iter().all(|task| task.limits.memory_bytes.is_none()))
+    }
+
     pub(super) fn set_oom_score(&self, task: TaskId) {
         let Some(cap) = self.parts.agent.facts.memory_cap else { return };
-        let name = naming::parse(&task);
+        let Some(own) = self.allocation_of(&task) else { return };
         // A pod's sandbox uses next to nothing, and its end would restart the whole pod.
-        let Some((tender, index, ..)) =
-            name.filter(|name| name.3 != Some(gossip_core::pod::SANDBOX))
-        else {
-            return;
-        };
-        let mut all = self.core.allocations().values();
-        let Some(own) = all.find(|own| (own.id.epoch.tender, own.id.slot.index) == (tender, index))
-        else {
-            return;
-        };
-        if own.task.as_ref().is_some_and(|task| task.oom_score_adj.is_some()) {
+        let is_sandbox =
+            naming::parse(&task).is_some_and(|name| name.3 == Some(gossip_core::pod::SANDBOX));
+        if is_sandbox || own.task.as_ref().is_some_and(|task| task.oom_score_adj.is_some()) {
             return;
         }
         let claimed = self.core.ledger().claimed(&own.id).memory_bytes;

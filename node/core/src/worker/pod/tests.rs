@@ -65,6 +65,15 @@ fn a_batch_pod_waits_for_its_second_container_and_fails_with_it() {
 }
 
 #[test]
+fn a_batch_pod_reports_the_eviction_of_its_second_container() {
+    let (mut pod, end) =
+        (running(JobKind::Batch), TaskEnd::evicted(gossip_core::fact::Shortage::Pids));
+    pod.finish_first(NOW.wall, &SUCCESS);
+    pod.ended(NOW, "second", 0, end.clone());
+    assert_eq!(pod.failure(), Some(end));
+}
+
+#[test]
 fn containers_restart_alone() {
     let mut pod = running(JobKind::Service);
     pod.request_first();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_core::fact::TaskEnd;
 use gossip_core::health::HealthState;
 use gossip_core::moment::WallTime;
 use gossip_core::pod::{ContainerPhase, ContainerState, Exit};
@@ -149,7 +150,11 @@ impl Container {
     }
 
     fn reported(report: &ContainerState, is_over: bool) -> Self {
-        let last = report.last_exit.map(|exit| terminated(exit, report.since, ""));
+        let message = report
+            .evicted_for
+            .map(|shortage| TaskEnd::evicted(shortage).to_string())
+            .unwrap_or_default();
+        let last = report.last_exit.map(|exit| terminated(exit, report.since, &message));
         let (state, last) = match (report.phase, last) {
             (phase, Some(end)) if is_over || phase == ContainerPhase::Ended => (end, None),
             (ContainerPhase::Waiting | ContainerPhase::Ended, None) => {
