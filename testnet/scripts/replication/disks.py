@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ..cluster import Cluster
-from ..common import Failure, run
+from ..common import Failure, apt_install, run
 from ..common.cache import locked
 from ..common.hosts import Host
 from ..hardware import damage_block, disk_hung, make_unreadable
@@ -72,6 +72,12 @@ def _read_uncached(path: Path, offsets: range | list[int]) -> bytes:
     except OSError as error:
         raise Failure(f"cannot read {path}: {error}") from error
     return content
+
+
+def cached_bytes(file: Path) -> int:
+    """Return how much of a file is in the page cache."""
+    apt_install("util-linux-extra")
+    return int(run("fincore", "--bytes", "--noheadings", "--output=RES", file).stdout)
 
 
 def bytes_read(host: Host) -> int:

@@ -11,7 +11,7 @@ from ..common.hosts import Host, power_off_together
 from ..hardware import Hardware, disk_slow
 from ..operations.steps import wait_for_no_problem, wait_for_problem
 from ..volumes.steps import eventually, expect_error
-from .disks import Canary, bytes_read, copies_hung
+from .disks import Canary, bytes_read, cached_bytes, copies_hung
 from .steps import MIB, QUICK_REBUILD, Ticker, Volume, serve
 
 SETUP = Setup(hosts=(Hardware(), Host, Host), prepare=load_busybox)
@@ -47,6 +47,18 @@ def test_reads_repair_blocks_and_report_the_disk(cluster):
     assert service.task(n1) == task
     cluster.reset()
     wait_for_no_problem(roles.spare, n1.name)
+
+
+def test_written_data_is_not_cached_twice(cluster):
+    """A second cache fills the reserve of a small host, where reclaim can deadlock the daemon."""
+    n1, volume = cluster.first, Volume(cluster)
+    roles = volume.create(n1, size="128M")
+    service = serve(volume, n1)
+    service.shell(
+        n1, f"for i in $(seq 10); do yes | head -c {8 * MIB} >/data/$i; sync /data/$i; done"
+    )
+    for host in (n1, roles.replica):
+        assert cached_bytes(host.path(volume.image(host))) < 32 * MIB
 
 
 def test_power_cut_neither_reads_old_data_nor_spreads_damage(cluster):

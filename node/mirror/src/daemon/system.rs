@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ use crate::storage::disk::{Directory, Disk};
 use crate::{Config, store};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// The file system above caches the same blocks. A second cache would fill the host's reserve, and
+/// make the daemon wait for the reclaim of pages that only it can write back.
+const EVICT_EVERY_BYTES: usize = 4 << 20;
 /// ext4 and XFS overwrite in place, and each sync flushes the whole device's cache.
 const OVERWRITING: [rustix::fs::FsWord; 2] = [0xef53, 0x5846_5342];
 
@@ -114,12 +118,12 @@ impl FileSystem for System {
             File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         // The file system above reads ahead itself.
         rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
-        Ok(Box::new(SystemFile { file, is_in_memory: false, direct: OnceLock::new() }))
+        Ok(Box::new(SystemFile::new(file, false)))
     }
 
     fn open_in_memory(&self) -> io::Result<Box<dyn host::File>> {
         let file = rustix::fs::memfd_create("checksums", MemfdFlags::CLOEXEC)?.into();
-        Ok(Box::new(SystemFile { file, is_in_memory: true, direct: OnceLock::new() }))
+        Ok(Box::new(SystemFile::new(file, true)))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -143,9 +147,14 @@ struct SystemFile {
     file: File,
     is_in_memory: bool,
     direct: OnceLock<Option<File>>,
+    written: AtomicUsize,
 }
 
 impl SystemFile {
+    fn new(file: File, is_in_memory: bool) -> Self {
+        Self { file, is_in_memory, direct: OnceLock::new(), written: AtomicUsize::new(0) }
+    }
+
     fn open_direct(&self) -> Option<File> {
         rustix::fs::fstatfs(&self.file).ok().filter(|found| OVERWRITING.contains(&found.f_type))?;
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
@@ -175,6 +184,10 @@ impl host::File for SystemFile {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let before = self.written.fetch_add(bytes.len(), Ordering::Relaxed);
+        if before % EVICT_EVERY_BYTES + bytes.len() >= EVICT_EVERY_BYTES {
+            let _only_advice = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+        }
         self.file.write_all_at(bytes, offset)
     }
 
