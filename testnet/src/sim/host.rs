@@ -156,7 +156,8 @@ impl Host {
         if let Some(mutant) = air.mutant {
             mutant.recall(me, &mut past, &mut found);
         }
-        let log = LogId { node: me, start: self.journal.starts(&me) + 1, nonce: air.dice.roll() };
+        // The real agent stores this count before it sends anything.
+        let log = LogId { node: me, start: self.starts, nonce: air.dice.roll() };
         air.note(Some(self.index), || {
             format!("starts log {}, finds {found:?}, orphans {orphans:?}", log.start)
         });

@@ -281,11 +281,6 @@ impl Journal {
         let writing = self.writes.iter().flat_map(|write| &write.run.items);
         self.logs.values().flatten().chain(writing)
     }
-
-    /// The greatest start of `node` that is on the disk.
-    pub(super) fn starts(&self, node: &gossip_core::id::NodeId) -> u64 {
-        self.logs.keys().filter(|log| log.node == *node).map(|log| log.start).max().unwrap_or(0)
-    }
 }
 
 /// What an intent says after one more edit, in whatever order edits come.
