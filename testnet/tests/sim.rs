@@ -113,6 +113,14 @@ fn every_judge_catches_its_mutant() {
 }
 
 #[test]
+fn a_node_that_only_hears_its_peer_creates_no_empty_volume() {
+    assert_eq!(
+        sim::run(2994, &Options { weather: Weather::Mixed, ..options(None) }).violations,
+        []
+    );
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let once = sim::run(7, &options(None));
     let again = sim::run(7, &options(None));

@@ -77,7 +77,7 @@ impl Scheduler {
                 .map(move |node| (slot.index, node))
         });
         let excluded = excluded.collect();
-        let doubted = if placer::waits_for_lost(cx.cluster, job) {
+        let mut doubted = if placer::waits_for_lost(cx.cluster, job) {
             lot.iter().map(|slot| (slot.index, self.doubted(cx.cluster, slot))).collect()
         } else if job_status::is_leased(cx.cluster, job) {
             // Whoever says that somebody has it is believed, whatever runs there.
@@ -85,6 +85,13 @@ impl Scheduler {
         } else {
             BTreeMap::new()
         };
+        if let Some(informants) = self.informants(cx.cluster, job) {
+            for slot in
+                lot.iter().filter(|slot| creation::starts_empty(cx.cluster, slot, &generation))
+            {
+                doubted.entry(slot.index).or_default().extend(informants);
+            }
+        }
         let sharing = spec
             .group(&group)
             .map(|group| sharing(cx.cluster, job, group, &indices))

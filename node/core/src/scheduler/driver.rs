@@ -8,7 +8,7 @@
 //! elected and nothing is agreed: two drivers at once cost a doubled claim at
 //! worst, which the order of claims resolves.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
@@ -41,8 +41,9 @@ pub struct Drive {
     taken: Option<Generation>,
     /// It knows of every award: the job is new, or no other driver was heard since it asked all.
     pub is_sure: bool,
-    /// It has had a complete view while slots were open, so a replica without recorded data has none.
-    pub knows_volumes: bool,
+    /// Set while its view is complete, so that a replica without recorded data has none. These peers
+    /// must answer the call: a node that only hears them may lack their records.
+    pub caught_up_with: Option<BTreeSet<NodeId>>,
     /// It alone took the job, and until then nobody else can have begun to place it.
     pub hurries_until: Option<Moment>,
     /// Since when slots are open.
@@ -188,7 +189,7 @@ impl Drive {
 
     /// All wanted slots are claimed.
     pub fn rest(&mut self) {
-        self.knows_volumes = false;
+        self.caught_up_with = None;
         self.need_since = None;
         self.other = None;
         self.offer = None;

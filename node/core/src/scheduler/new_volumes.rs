@@ -3,6 +3,7 @@
 //! That a replica has no recorded data may only mean that the record has not arrived. So the node
 //! that accepted the job places it, or one that has caught up with that node or with a majority.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_core::id::{JobId, NodeId};
@@ -34,17 +35,19 @@ impl Scheduler {
         let creates = |(slot, generation): &(SlotId, Generation)| {
             creation::starts_empty(cluster, slot, generation)
         };
-        if self.may_create_volumes(cluster, job) || !open.iter().any(creates) {
+        if self.is_informed_author(cluster, job) || !open.iter().any(creates) {
             return;
         }
         let drive = self.drives.entry(*job).or_default();
         let has_caught_up = |node: &NodeId| cluster.contact().has_caught_up(node, now);
         // Records that follow the job's need time to arrive too.
         let has_waited = drive.need_since.is_some_and(|since| since + CATCH_UP <= now);
-        if election::author(cluster, job).is_some_and(has_caught_up) {
-            drive.knows_volumes = true;
-        } else if has_waited && cluster.is_majority(has_caught_up) {
-            drive.knows_volumes = true;
+        let author = election::author(cluster, job).copied().filter(has_caught_up);
+        drive.caught_up_with = author.map(|author| [author].into()).or_else(|| {
+            (has_waited && cluster.is_majority(has_caught_up))
+                .then(|| cluster.others().filter(has_caught_up).collect())
+        });
+        if drive.caught_up_with.is_some() {
             drive.go_beyond(UNSEEN_EPOCHS);
         } else {
             open.retain(|it| !creates(it));
@@ -52,15 +55,25 @@ impl Scheduler {
         }
     }
 
-    fn may_create_volumes(&self, cluster: &Cluster, job: &JobId) -> bool {
+    fn is_informed_author(&self, cluster: &Cluster, job: &JobId) -> bool {
         let is_behind = || cluster.contact().is_newcomer() && cluster.others().next().is_some();
-        self.drives.get(job).is_some_and(|it| it.knows_volumes || (it.own && !is_behind()))
+        self.drives.get(job).is_some_and(|it| it.own && !is_behind())
+    }
+
+    /// The peers that must answer before this node creates a volume for the job.
+    pub(super) fn informants(&self, cluster: &Cluster, job: &JobId) -> Option<&BTreeSet<NodeId>> {
+        self.drives
+            .get(job)?
+            .caught_up_with
+            .as_ref()
+            .filter(|_| !self.is_informed_author(cluster, job))
     }
 
     /// Explains why this node withholds the slot.
     pub(crate) fn volume_doubt(&self, cluster: &Cluster, slot: &SlotId) -> Option<String> {
         let (generation, _) = cluster.state().spec_of(&slot.job)?;
-        let is_withheld = !self.may_create_volumes(cluster, &slot.job)
+        let is_withheld = !self.is_informed_author(cluster, &slot.job)
+            && self.informants(cluster, &slot.job).is_none()
             && creation::starts_empty(cluster, slot, &generation);
         let lost = cluster.others().filter(|node| is_withheld && cluster.is_lost(node));
         let names: Vec<_> = lost.map(|node| cluster.node_name(&node)).collect();
