@@ -6,6 +6,7 @@ from ..backups.repositories import install_rclone, s3_repository
 from ..backups.steps import configure
 from ..cluster import Setup, install_clients, load_busybox
 from ..common import apt_install, run, wait_until
+from ..common.hosts import partitioned
 from ..hardware import Hardware, disk_filled
 from ..kubernetes.kubectl import LISTEN, stays
 from ..network.floating import ADDRESS, holders, only_holder
@@ -100,6 +101,18 @@ def expect_last_choice(cluster, unfit, client):
     assert unfit.name not in client.running_on("spread")
     submit(client, "pinned", idle(1008), *on(unfit))
     wait_until_running(cluster, "pinned", unfit)
+
+
+@pytest.mark.breadth
+@pytest.mark.destroys_cluster
+def test_node_that_no_peer_hears_returns_the_address(cluster, holder, other):
+    """Its probes get no answer, so it takes the address until it has lost its peers."""
+    start_web(holder)
+    with partitioned(other, inbound=False):
+        wait_until("a second holder", lambda: holders([other]))
+        eventually("the holders", lambda: holders(cluster.hosts), [holder])
+        stays("one holder", lambda: holders(cluster.hosts) == [holder], 12)
+        wait_until_served()
 
 
 def test_address_leaves_a_holder_that_is_cut_off(cluster, holder, other):

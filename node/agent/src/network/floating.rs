@@ -42,6 +42,8 @@ const HELD_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Addresses {
     all: BTreeMap<Ipv4Addr, Vec<Member>>,
     own: Standing,
+    /// It has lost all of two or more peers, so another holder is likelier to serve.
+    is_alone: bool,
 }
 
 /// A node takes an address from one with a worse standing. Between equals it stays.
@@ -99,7 +101,9 @@ impl Addresses {
             };
             (address, state.nodes().filter_map(member).collect())
         };
+        let lost = state.nodes().filter(|(node, _)| core.is_lost(node)).count();
         Self {
+            is_alone: lost > 1 && lost + 1 == state.nodes().count(),
             all: state.floating_addresses().map(members).collect(),
             own: state.node(&me).and_then(|card| Standing::of(core, &me, card)).unwrap_or_default(),
         }
@@ -113,8 +117,11 @@ impl Addresses {
         let wish = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
             let leaving = members.iter().filter(|member| member.standing > Some(self.own));
             let leaving = leaving.map(|member| member.state.mac).collect();
-            let is_preferred =
-                members.iter().filter_map(|member| member.standing).all(|other| other >= self.own);
+            let is_preferred = !self.is_alone
+                && members
+                    .iter()
+                    .filter_map(|member| member.standing)
+                    .all(|other| other >= self.own);
             Floating { address: *address, is_preferred, leaving }
         };
         self.all.iter().map(wish).collect()

@@ -54,6 +54,8 @@ struct Standby {
     unanswered: u32,
     /// Halves the rate of probes while they are answered.
     rests: bool,
+    /// The holder was last heard unasked, so it may not receive this node's probes.
+    is_one_way: bool,
 }
 
 #[derive(Debug, Default)]
@@ -94,7 +96,10 @@ impl Election {
     /// Another machine used the address as its own.
     pub(super) fn heard(&mut self, from: Mac) {
         match &mut self.role {
-            Role::Standby(standby) => (standby.holder, standby.unanswered) = (Some(from), 0),
+            Role::Standby(standby) => {
+                standby.is_one_way = standby.unanswered > 1;
+                (standby.holder, standby.unanswered) = (Some(from), 0);
+            }
             Role::Holder(holder) => {
                 let ticks = holder.conflict.as_ref().map_or(0, |conflict| conflict.ticks);
                 holder.conflict = Some(Conflict { rival: from, ticks, quiet: 0 });
@@ -116,7 +121,8 @@ impl Election {
             }
             Role::Holder(holder) if holder.yields(self.own, wish) => {
                 let holder = holder.conflict.as_ref().map(|conflict| conflict.rival);
-                self.role = Role::Standby(Standby { holder, ..Standby::default() });
+                self.role =
+                    Role::Standby(Standby { holder, is_one_way: true, ..Standby::default() });
             }
             _ => {}
         }
@@ -130,7 +136,8 @@ impl Election {
 impl Standby {
     fn takes(&self, wish: &Floating) -> bool {
         if !wish.is_preferred {
-            return self.unanswered >= PROBES_OF_LAST_RESORT;
+            let next_announcement = if self.is_one_way { REFRESH } else { 0 };
+            return self.unanswered >= PROBES_OF_LAST_RESORT + next_announcement;
         }
         self.unanswered >= PROBES || self.holder.is_some_and(|mac| wish.leaving.contains(&mac.0))
     }
@@ -319,5 +326,22 @@ mod tests {
             assert_eq!(settled.len(), 1, "seed {seed}");
             assert!(lan.run(60).iter().all(|holders| *holders == settled), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn a_last_resort_defers_to_a_holder_that_cannot_hear_it() {
+        let wish = Floating { address: Ipv4Addr::LOCALHOST, is_preferred: false, leaving: vec![] };
+        let mut election = Election::new(mac(1), false, true);
+        for tick in 0..3 * REFRESH {
+            if tick.is_multiple_of(REFRESH) {
+                election.heard(mac(2));
+            }
+            election.tick(&wish);
+            assert!(!election.holds(), "tick {tick}");
+        }
+        for _ in 0..2 * PROBES_OF_LAST_RESORT {
+            election.tick(&wish);
+        }
+        assert!(election.holds());
     }
 }
