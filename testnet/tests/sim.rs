@@ -121,6 +121,14 @@ fn a_node_that_only_hears_its_peer_creates_no_empty_volume() {
 }
 
 #[test]
+fn an_original_stays_once_its_drain_is_cancelled() {
+    assert_eq!(
+        sim::run(9152, &Options { weather: Weather::Mixed, ..options(None) }).violations,
+        []
+    );
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let once = sim::run(7, &options(None));
     let again = sim::run(7, &options(None));
