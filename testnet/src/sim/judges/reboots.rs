@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::spec::OnLoss;
 use starling_core::ledger::AllocationId;
+use starling_core::worker::allocation::pause_after;
 
 use super::super::host::Host;
 use super::super::tasks::{State, TaskName, Tasks};
@@ -49,7 +50,13 @@ impl Bench {
         let (_, owed) = self.reboots.0.remove(&host).unwrap_or_default();
         let Some(core) = hosts[host].core() else { return };
         let is_drained = core.state().node(&core.me()).is_some_and(|card| card.emptied.is_some());
-        for AllocationId { slot, .. } in owed.iter().filter(|_| !is_drained) {
+        // The backoff of a crash loop outlasts a reboot.
+        let backs_off = |id| {
+            core.allocations()
+                .get(id)
+                .is_some_and(|own| pause_after(own.streak).as_millis() >= STARTED_WITHIN_MS.into())
+        };
+        for AllocationId { slot, .. } in owed.iter().filter(|id| !is_drained && !backs_off(*id)) {
             let (sight, job) = (&self.sight, &slot.job);
             let is_free = sight.spec(job).is_some_and(|spec| spec.on_loss != OnLoss::NeverTwice)
                 && !sight.joins(slot)
