@@ -111,7 +111,7 @@ def test_node_that_no_peer_hears_returns_the_address(cluster, holder, other):
     with partitioned(other, inbound=False):
         wait_until("a second holder", lambda: holders([other]))
         eventually("the holders", lambda: holders(cluster.hosts), [holder])
-        stays("one holder", lambda: holders(cluster.hosts) == [holder], 12)
+        stays("the holders", lambda: holders(cluster.hosts), [holder], 12)
         wait_until_served()
 
 
