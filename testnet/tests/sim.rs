@@ -114,10 +114,10 @@ fn every_judge_catches_its_mutant() {
 
 #[test]
 fn a_node_that_only_hears_its_peer_creates_no_empty_volume() {
-    assert_eq!(
-        sim::run(2994, &Options { weather: Weather::Mixed, ..options(None) }).violations,
-        []
-    );
+    for seed in [2994, 13736] {
+        let outcome = sim::run(seed, &Options { weather: Weather::Mixed, ..options(None) });
+        assert_eq!(outcome.violations, [], "seed {seed}");
+    }
 }
 
 #[test]

@@ -287,7 +287,7 @@ impl Cluster {
             return None;
         }
         self.heard_since.get_or_insert(now.moment);
-        self.contact.hear(node, now.moment);
+        self.contact.hear(node, now.moment, &self.state);
         self.restored.iter_mut().for_each(|it| it.hear(node, now.moment));
         self.liveness.hear(node, now.moment)
     }

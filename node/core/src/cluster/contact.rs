@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
+use gossip_core::state::State;
 
 /// How long uninterrupted contact must last.
 pub(crate) const CATCH_UP: Duration = Duration::from_secs(5);
@@ -28,13 +29,18 @@ impl Contact {
         Self { is_newcomer, ..Self::default() }
     }
 
-    pub(super) fn hear(&mut self, node: NodeId, now: Moment) {
+    pub(super) fn hear(&mut self, node: NodeId, now: Moment, state: &State) {
         let (first, last) = self.periods.entry(node).or_insert((now, now));
         if now.since(*last) > GAP_MAX {
             *first = now;
         }
         *last = now;
-        self.is_newcomer &= now.since(*first) < CATCH_UP;
+        if self.is_newcomer && now.since(*first) >= CATCH_UP {
+            // Behind a one-way link it hears peers whose logs it cannot fetch.
+            let lacks_log =
+                |peer: &NodeId| self.is_current(peer, now) && state.node(peer).is_none();
+            self.is_newcomer = self.periods.keys().any(lacks_log);
+        }
     }
 
     pub(super) fn forget(&mut self, node: &NodeId) {
