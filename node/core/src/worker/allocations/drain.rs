@@ -21,7 +21,7 @@ use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 
-use super::{Allocations, AllocationsContext, seniority};
+use super::{Allocations, AllocationsContext};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
@@ -149,12 +149,6 @@ impl Allocations {
 
     /// Starts or cancels the drain according to this node's card.
     pub(crate) fn apply_card(&mut self, cluster: &Cluster, now: Now) {
-        if self.emptying.is_some() && cluster.card().emptied.is_none() {
-            // A probe that was sent because of the drain must not pass for one of seniority.
-            let yielding =
-                self.by_id.values_mut().filter(|own| seniority::is_yielding(now.moment, own));
-            yielding.for_each(|own| own.probe = None);
-        }
         let since = self.emptying.map_or(now.moment, |emptying| emptying.since);
         self.emptying =
             cluster.card().emptied.map(|said| Emptying { since, ..Emptying::new(now, said) });

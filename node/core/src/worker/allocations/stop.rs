@@ -173,6 +173,10 @@ impl Allocations {
             let (slot, lesser) = (id.slot.clone(), me);
             out.push(Effect::Tell(What::ClaimedTwice { slot, better: better.node, lesser }));
         }
+        if drain::is_to_leave(cx.cluster, &me, &it.claim) {
+            // Otherwise this probe would pass for one of seniority, and outlast the drain.
+            it.isolated_restart = None;
+        }
         let nonce = dice.roll();
         it.probe = Some((nonce, better, now.moment));
         if let Some(ready_for) = seniority::ready_for(cx.cluster, now.moment, it, better) {
