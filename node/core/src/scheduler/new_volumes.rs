@@ -43,10 +43,15 @@ impl Scheduler {
         // Records that follow the job's need time to arrive too.
         let has_waited = drive.need_since.is_some_and(|since| since + CATCH_UP <= now);
         let author = election::author(cluster, job).copied().filter(has_caught_up);
-        drive.caught_up_with = author.map(|author| [author].into()).or_else(|| {
-            (has_waited && cluster.is_majority(has_caught_up))
-                .then(|| cluster.others().filter(has_caught_up).collect())
-        });
+        // An author that was placing the job knew of no data, which stays true if it is lost.
+        let is_confirmed = drive.other.is_some_and(|(driver, _)| Some(driver) == author)
+            || drive.caught_up_with.as_ref().is_some_and(BTreeSet::is_empty);
+        drive.caught_up_with = match author {
+            _ if is_confirmed => Some(BTreeSet::new()),
+            Some(author) => Some([author].into()),
+            None => (has_waited && cluster.is_majority(has_caught_up))
+                .then(|| cluster.others().filter(has_caught_up).collect()),
+        };
         if drive.caught_up_with.is_some() {
             drive.go_beyond(UNSEEN_EPOCHS);
         } else {
