@@ -9,6 +9,7 @@ mod clocks;
 pub(crate) mod contact;
 mod fitness;
 pub mod flaps;
+mod former_claims;
 pub mod isolation;
 pub mod liveness;
 mod notes;
@@ -36,6 +37,7 @@ use gossip_core::volume::Copies;
 use self::backup::Restored;
 use self::contact::Contact;
 use self::fitness::Fitness;
+use self::former_claims::FormerClaims;
 use self::liveness::{Liveness, Verdict};
 use self::verdicts::Verdicts;
 use crate::core::{ADVERT_MIN_GAP, Identity};
@@ -49,6 +51,7 @@ pub(crate) struct Cluster {
     state: State,
     liveness: Liveness,
     fitness: Fitness,
+    former_claims: FormerClaims,
     contact: Contact,
     verdicts: Verdicts,
     adverts: ByNode<Arc<Advert>>,
@@ -74,6 +77,7 @@ impl Cluster {
             card: identity.card.clone(),
             liveness: Liveness::new(identity.node, state.by_node(), state.cluster_settings()),
             fitness: Fitness::default(),
+            former_claims: FormerClaims::default(),
             contact: Contact::default(),
             verdicts: Verdicts::default(),
             adverts: state.by_node(),
@@ -278,6 +282,7 @@ impl Cluster {
     pub(crate) fn step_liveness(&mut self, now: Now) -> (Vec<Verdict>, bool) {
         let (mut verdicts, listened_since) = (Vec::new(), self.liveness.listens_since());
         self.liveness.step(now.moment, &mut verdicts);
+        self.former_claims.expire(now.moment);
         (verdicts, self.liveness.listens_since() != listened_since)
     }
 

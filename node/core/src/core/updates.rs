@@ -43,6 +43,9 @@ impl Core {
         let starts_anew = matches!(update, Update::Opened { .. })
             && self.cluster.state().log_of(&log.node).is_some_and(|before| before < log);
         if log.node != self.cluster.me() {
+            if starts_anew {
+                self.cluster.remember_claims(log.node, now.moment);
+            }
             self.tell_update(log.node, &update);
             self.worker.allocations.note_doubles(
                 &self.cluster,

@@ -130,6 +130,22 @@ fn a_node_is_draining_while_it_has_a_volume_to_move() {
 }
 
 #[test]
+fn a_replica_stays_with_its_data_while_its_outcome_is_late() {
+    let mut spec = keeping(false);
+    spec.groups[0].tasks[0].has_image_volumes = true;
+    let mut cluster = on_second_node(spec);
+    let log = gossip_core::log::LogId { start: 2, ..cluster.logs[1] };
+    let mut card = cluster.cores[0].state().node(&log.node).expect("a member").clone();
+    card.volumes = Default::default();
+    cluster.dead.push(1);
+    cluster
+        .mail
+        .push_back((0, Input::Updates(vec![(log, Update::Opened { card, holdings: vec![] })])));
+    cluster.run(15_000);
+    assert_eq!(cluster.places(), []);
+}
+
+#[test]
 fn a_node_that_has_the_job_but_not_the_claim_creates_no_volume() {
     let mut cluster = on_second_node(keeping(true));
     let before = cluster.tasks.clone();
