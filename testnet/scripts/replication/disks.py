@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ..cluster import Cluster
-from ..common import Failure, apt_install, run
+from ..common import Failure, run
 from ..common.cache import locked
 from ..common.hosts import Host
 from ..hardware import damage_block, disk_hung, make_unreadable
@@ -75,8 +75,7 @@ def _read_uncached(path: Path, offsets: range | list[int]) -> bytes:
 
 
 def cached_bytes(file: Path) -> int:
-    """Return how much of a file is in the page cache."""
-    apt_install("util-linux-extra")
+    """Return how much of a file is in the page cache. Needs util-linux-extra."""
     return int(run("fincore", "--bytes", "--noheadings", "--output=RES", file).stdout)
 
 

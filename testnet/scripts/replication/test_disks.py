@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ..cluster import Setup, load_busybox
-from ..common import Failure
+from ..common import Failure, apt_install
 from ..common.hosts import Host, power_off_together
 from ..hardware import Hardware, disk_slow
 from ..operations.steps import wait_for_no_problem, wait_for_problem
@@ -14,7 +14,11 @@ from ..volumes.steps import eventually, expect_error
 from .disks import Canary, bytes_read, cached_bytes, copies_hung
 from .steps import MIB, QUICK_REBUILD, Ticker, Volume, serve
 
-SETUP = Setup(hosts=(Hardware(), Host, Host), prepare=load_busybox)
+SETUP = Setup(
+    hosts=(Hardware(), Host, Host),
+    install=lambda: apt_install("busybox-static", "util-linux-extra"),
+    prepare=load_busybox,
+)
 
 
 @pytest.fixture
