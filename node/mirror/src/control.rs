@@ -42,9 +42,9 @@ pub struct VolumePlan {
     pub size: u64,
     /// It applies only while this node is the primary of that term.
     pub goal: Option<(Term, Goal)>,
-    /// The main processes of the tasks that use it here, if all are known.
+    /// The main processes of the tasks that use it here, as far as the agent knows them.
     #[serde(default)]
-    pub tasks: Option<BTreeSet<i32>>,
+    pub tasks: BTreeSet<i32>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -62,6 +62,11 @@ impl Store {
         self.runtime.join(format!("volumes/.mirror-{id:016x}"))
     }
 
+    /// The main processes of the tasks that have it mounted.
+    pub(crate) fn users(&self, id: u64) -> io::Result<Vec<i32>> {
+        runtime::volume::users(&self.runtime, &self.mount_point(id))
+    }
+
     pub(crate) fn create(&self) -> io::Result<()> {
         create_directory(&self.root())
     }

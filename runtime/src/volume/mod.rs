@@ -12,6 +12,7 @@ mod receive;
 mod send;
 mod snapshot;
 mod store;
+mod users;
 /// Whether it names the files of a replicated volume, which exist only while that is mounted.
 pub(crate) fn is_mirror_name(name: &str) -> bool {
     name.strip_prefix(".mirror-")
@@ -31,6 +32,7 @@ pub use self::send::Sender;
 pub use self::snapshot::{RootMetadata, Snapshot, is_unchanged_since};
 pub use self::store::{Directory, Store, fingerprint};
 pub use self::tree::disk_usage;
+pub use self::users::users;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -169,7 +169,7 @@ impl Cluster {
                 VolumePlan {
                     size: self.size,
                     goal: record.map(|record| (record.term(), goal.clone())),
-                    tasks: None,
+                    tasks: Default::default(),
                 },
             )
         };

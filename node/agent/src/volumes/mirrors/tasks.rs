@@ -33,20 +33,20 @@ impl Task {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Tasks(Option<BTreeMap<TaskId, Task>>);
+pub(super) struct Tasks(BTreeMap<TaskId, Task>);
 
 impl Tasks {
     pub(super) fn ids(&self) -> Vec<TaskId> {
-        self.0.iter().flat_map(BTreeMap::keys).cloned().collect()
+        self.0.keys().cloned().collect()
     }
 
-    /// Their main processes, which the daemon watches if the agent stops. `None` until all are known.
-    pub(super) fn pids(&self) -> Option<BTreeSet<i32>> {
-        self.0.as_ref()?.values().map(|task| task.pid.get().copied()).collect()
+    /// Their main processes, which the daemon watches if the agent stops.
+    pub(super) fn pids(&self) -> BTreeSet<i32> {
+        self.0.values().filter_map(|task| task.pid.get().copied()).collect()
     }
 
     pub(super) fn update(&mut self, agent: &Agent, users: &[AllocationId]) {
-        let mut known = self.0.take().unwrap_or_default();
+        let mut known = std::mem::take(&mut self.0);
         let running = naming::running_parts(&agent.runtime, users).into_iter().map(|(id, ..)| {
             let mut task = known.remove(&id).unwrap_or_default();
             if task.pid.get().is_none() && task.is_idle() {
@@ -55,11 +55,11 @@ impl Tasks {
             }
             (id, task)
         });
-        self.0 = Some(running.collect());
+        self.0 = running.collect();
     }
 
     pub(super) fn hold(&mut self, agent: &Agent, is_held: bool) {
-        for (id, task) in self.0.iter_mut().flatten() {
+        for (id, task) in &mut self.0 {
             if (is_held || task.is_paused) && task.is_idle() {
                 let change = set_paused(agent.runtime.clone(), id.clone(), is_held);
                 (task.call, task.is_paused) = (Some(agent.tasks.spawn(change)), is_held);
