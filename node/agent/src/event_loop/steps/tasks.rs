@@ -41,7 +41,8 @@ impl Running {
                     self.parts.agent.symptoms.take_eviction(&id).filter(|_| end.exit_code() != 0);
                 let end = evicted_for.map_or_else(|| naming::task_end(&end), TaskEnd::evicted);
                 // The kernel has ended a shortage before the agent could measure it.
-                if end == TaskEnd::OutOfMemory && self.has_no_memory_limit(&id) {
+                let is_guarded = self.parts.agent.facts.memory_cap.is_some();
+                if is_guarded && end == TaskEnd::OutOfMemory && self.has_no_memory_limit(&id) {
                     self.parts.agent.symptoms.note(NodeCondition::MemoryPressure);
                 }
                 match self.tasks.get(&id) {
