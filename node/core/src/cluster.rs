@@ -282,7 +282,7 @@ impl Cluster {
     pub(crate) fn step_liveness(&mut self, now: Now) -> (Vec<Verdict>, bool) {
         let (mut verdicts, listened_since) = (Vec::new(), self.liveness.listens_since());
         self.liveness.step(now.moment, &mut verdicts);
-        self.former_claims.expire(now.moment);
+        self.former_claims.prune(&self.state, now.moment);
         (verdicts, self.liveness.listens_since() != listened_since)
     }
 

@@ -138,7 +138,7 @@ fn last_placement(cluster: &Cluster, slot: &SlotId) -> Option<ClaimRank> {
             let has_run = state.outcomes(&slot).all(|(of, it)| of != rank || it.end.has_run());
             has_run && !(is_claimed && state.is_out(&rank.node))
         };
-        state.ranks(&slot).filter(counts).max().or_else(|| cluster.former_claim(&slot))
+        state.ranks(&slot).chain(cluster.former_claim(&slot)).filter(counts).max()
     })
 }
 

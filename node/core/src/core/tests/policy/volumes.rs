@@ -141,7 +141,7 @@ fn a_replica_stays_with_its_data_while_its_outcome_is_late() {
     cluster
         .mail
         .push_back((0, Input::Updates(vec![(log, Update::Opened { card, holdings: vec![] })])));
-    cluster.run(15_000);
+    cluster.run(120_000);
     assert_eq!(cluster.places(), []);
 }
 
