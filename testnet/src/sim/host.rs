@@ -178,8 +178,7 @@ impl Host {
         let names = found.iter().map(|(id, (start, _))| (id.clone(), *start)).collect();
         let now = Now { moment: Moment(0), wall: self.wall(air.now) };
         let mut out = Vec::new();
-        // The agent stops a sidecar whose main task it does not find.
-        self.sidecars.retain(|id, _| found.contains_key(id));
+        self.find_sidecars(air, &found);
         let core = Core::start_from(
             now,
             identity,

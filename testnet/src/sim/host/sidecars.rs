@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_core::fact::TaskEnd;
-use starling_core::core::SidecarFinds;
+use starling_core::core::{Finds, SidecarFinds};
 use starling_core::effect::{Input, Launch};
 use starling_core::worker::ledger::AllocationId;
 
@@ -19,8 +19,18 @@ pub(super) type Sidecars = SidecarFinds;
 pub(in crate::sim) struct SidecarEvent(AllocationId, String, u32, Option<TaskEnd>);
 
 impl Host {
+    /// At an agent's start. It stops a sidecar whose main task it does not find.
+    pub(super) fn find_sidecars(&mut self, air: &mut Air, found: &Finds) {
+        self.sidecars.retain(|id, _| found.contains_key(id));
+        // The report of a start is lost if the agent dies first, but the sidecar runs.
+        for id in self.with_sidecars() {
+            air.bench.checked(air.now, self.index, (id.clone(), found[id].0), true);
+        }
+    }
+
     pub(super) fn launch_sidecar(&mut self, air: &mut Air, launch: Launch) {
         let Launch { id, task, restarts, .. } = launch;
+        air.note(Some(self.index), || format!("launches the sidecar of {id:?}"));
         self.sidecars.entry(id.clone()).or_default().insert(task.name.clone(), (restarts, true));
         let (starts_in, lives) = (air.dice.range(3, 40), air.dice.range(100, 30_000));
         self.later(
@@ -61,6 +71,7 @@ impl Host {
         let current = self.sidecars.get_mut(&id).and_then(|it| it.get_mut(&name));
         if let Some((_, runs)) = current.filter(|it| **it == (start, true)) {
             *runs = end.is_none();
+            air.note(Some(self.index), || format!("the sidecar of {id:?} runs: {runs}"));
             air.bench.checked(air.now, self.index, self.named(id.clone()), end.is_none());
             self.step(air, Input::Sidecar { id, name, start, end });
         }
