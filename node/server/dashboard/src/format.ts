@@ -52,6 +52,10 @@ export function dateTime(time: number): string {
   return DATE_TIME.format(time);
 }
 
+export function dateAndAge(time: number): string {
+  return `${dateTime(time)} (${ago(time)})`;
+}
+
 export function qualifiedName({ namespace, name }: { namespace: string; name: string }): string {
   return namespace && namespace !== "default" ? `${namespace}/${name}` : name;
 }

@@ -6,6 +6,7 @@ import { useEffect, useState } from "preact/hooks";
 import { useStore } from "../store";
 import { ApiError, send } from "./client";
 import { POLL_MS, type Resource, sleep, visible } from "./poll";
+import type { Failure } from "./types";
 
 const RENDER_INTERVAL_MS = 150;
 
@@ -25,6 +26,29 @@ async function* readLines(response: Response): AsyncGenerator<string[]> {
     partial = lines.pop() ?? "";
     yield lines.filter(Boolean);
   }
+}
+
+export interface Operation {
+  signal: AbortSignal;
+  onProgress: (text: string) => void;
+}
+
+/** Posts a long operation, and never repeats it. Its last line is the result or an error. */
+export async function runOperation<T>(
+  path: string,
+  body: unknown,
+  { signal, onProgress }: Operation,
+): Promise<T> {
+  const response = await send(`/v1${path}`, { method: "POST", body, signal });
+  for await (const lines of readLines(response)) {
+    for (const line of lines) {
+      const event: { progress?: string; done?: T; error?: Failure } = JSON.parse(line);
+      if (event.error) throw new ApiError(response.status, event.error);
+      if (event.done) return event.done;
+      if (event.progress) onProgress(event.progress);
+    }
+  }
+  throw new Error("the connection closed before the agent reported a result");
 }
 
 /**

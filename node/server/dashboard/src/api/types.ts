@@ -281,6 +281,27 @@ export interface BackupStatus {
   running?: string;
   last_complete?: number;
   next?: number;
+  damage?: string;
+  /** When data in the repository was last read. */
+  verified?: number;
+  /** The last good backup of each volume and directory. */
+  volumes?: Record<string, LastBackup>;
+  restored_from?: LastBackup;
+  drill?: boolean;
+}
+
+export interface LastBackup {
+  id: string;
+  time: number;
+}
+
+export interface BackupSettings {
+  repository: string;
+  node: string | null;
+  verify_schedule: string | null;
+  keep: { last: number; daily: number; weekly: number; monthly: number };
+  max_pause_ms: number;
+  exclude: string[];
 }
 
 export interface Backup {
@@ -288,6 +309,23 @@ export interface Backup {
   time: number;
   cluster: string;
   state: "complete" | "partial";
+  damaged?: boolean;
+  /** The data that keeps this backup from expiring. */
+  last_copy_of?: string[];
+}
+
+export interface BackupReport extends Backup {
+  volumes: string[];
+  directories: string[];
+  failures: string[];
+  omitted: string[];
+}
+
+export interface RestoreReport {
+  id: string;
+  time: number | null;
+  volumes: string[];
+  notices: string[];
 }
 
 export interface Network {

@@ -4,6 +4,7 @@ import type { ComponentChildren, VNode } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError } from "../api/client";
 import { refreshAll } from "../api/poll";
+import type { Operation } from "../api/stream";
 import type { Failure } from "../api/types";
 import { ErrorBox } from "./feedback";
 
@@ -14,10 +15,12 @@ interface ActionProps {
   confirmLabel?: string;
   title: string;
   destructive?: boolean;
+  /** The work continues after the dialog closes, so a busy dialog offers no "Cancel". */
+  continues?: boolean;
   /** The consequences, and any form fields. */
   children: ComponentChildren;
   /** The dialog closes afterwards, unless this returns something to show. */
-  run: (form: FormData) => Promise<VNode | undefined>;
+  run: (form: FormData, operation: Operation) => Promise<VNode | undefined>;
 }
 
 export function Action(props: ActionProps) {
@@ -43,14 +46,18 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
   const [isBusy, setBusy] = useState(false);
   const [failure, setFailure] = useState<Failure>();
   const [result, setResult] = useState<VNode>();
+  const [progress, onProgress] = useState("");
+  const [closed] = useState(() => new AbortController());
+  useLayoutEffect(() => () => closed.abort(), [closed]);
   useLayoutEffect(() => dialog.current?.showModal(), []);
 
   async function submit(form: HTMLFormElement) {
     if (isBusy || result) return;
     setBusy(true);
+    onProgress("Working…");
     setFailure(undefined);
     try {
-      const shown = await props.run(new FormData(form));
+      const shown = await props.run(new FormData(form), { signal: closed.signal, onProgress });
       if (shown) setResult(shown);
       else dialog.current?.close();
       refreshAll();
@@ -75,11 +82,11 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
         <div class="actions">
           {isBusy && (
             <span class="muted" role="status">
-              Working…
+              {progress}
             </span>
           )}
           <button type="button" name="cancel" onClick={() => dialog.current?.close()}>
-            {result ? "Close" : "Cancel"}
+            {result || (isBusy && props.continues) ? "Close" : "Cancel"}
           </button>
           {!result && (
             <button

@@ -18,7 +18,7 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
   warn: [
     ...["pending", "starting", "stopping", "restarting", "paused", "updating", "moving"],
     ...["suspect", "cordoned", "draining", "disconnected", "relayed", "not ready"],
-    ...["syncing", "stale", "partial"],
+    ...["syncing", "stale", "partial", "drill"],
   ],
   bad: [
     "failed",
@@ -30,6 +30,7 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
     "missing",
     "conflict",
     "down",
+    "damaged",
   ],
 };
 

@@ -12,11 +12,13 @@ const EXPANDED_MAX = 5;
 
 export const SEVERITY_TONES = { critical: "bad", warning: "warn" } as const;
 
+export const isBackupCode = (code: string) => code.startsWith("backup_") || code === "drill";
+
 function subjectHref({ code, subject, job, node }: Problem): string | undefined {
   if (job) return href(["jobs", job]);
   if (node === subject) return href(["nodes", node]);
   if (code.startsWith("volume_")) return href(["volumes"]);
-  if (code.startsWith("backup_")) return href(["backups"]);
+  if (isBackupCode(code)) return href(["backups"]);
   return code === "conflict" ? href(["conflicts"]) : undefined;
 }
 

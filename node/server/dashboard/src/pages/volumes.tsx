@@ -2,7 +2,8 @@
 
 import type { ComponentChildren } from "preact";
 import { usePoll } from "../api/poll";
-import type { Page, Volume, VolumeCopy } from "../api/types";
+import { useNamespace } from "../api/session";
+import type { BackupStatus, Page, Volume, VolumeCopy } from "../api/types";
 import { Badge } from "../components/badge";
 import { Loaded } from "../components/feedback";
 import { JobLinks } from "../components/job-links";
@@ -58,6 +59,12 @@ function Details({ volume: { replication, copies } }: { volume: Volume }) {
 export function VolumesPage() {
   const volumes = usePoll<Page<Volume>>("/volumes");
   const measured = usePoll<Page<Volume>>("/volumes?sizes=true", SIZES_POLL_MS).data?.items ?? [];
+  // The agent refuses the backup status to a namespaced token.
+  const backups = usePoll<BackupStatus>(useNamespace() ? undefined : "/backups/status").data;
+  const lastBackup = (volume: Volume) => {
+    const time = backups?.volumes?.[format.qualifiedName(volume)]?.time;
+    return time ? <a href={href(["backups"])}>{format.ago(time)}</a> : "none";
+  };
   const sizes = new Map(
     measured.flatMap((volume) => volume.copies).map((copy) => [copyKey(copy), copy.bytes]),
   );
@@ -94,6 +101,7 @@ export function VolumesPage() {
                     return bytes == null ? "–" : format.bytes(bytes);
                   }),
                   "Used by": (volume) => <JobLinks names={volume.used_by} />,
+                  ...(backups?.configured && { "Last good backup": lastBackup }),
                   Details: (volume) => <Details volume={volume} />,
                 }}
               />
