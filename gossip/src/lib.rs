@@ -43,4 +43,5 @@ pub use start::{Config, Purpose, StartError, Started, start};
 pub use store::archive::{SetAsideError, set_aside};
 pub use store::journal_error::JournalError;
 pub use store::recovery::damaged_journal;
+pub use transport::probe::is_running;
 pub use transport::stream::PeerStream;

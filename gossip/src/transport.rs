@@ -10,6 +10,7 @@ pub(crate) mod link;
 pub(crate) mod listen;
 pub(crate) mod peer_ids;
 pub(crate) mod port_reuse;
+pub(crate) mod probe;
 pub(crate) mod rate_limit;
 pub(crate) mod request_streams;
 pub(crate) mod stream;

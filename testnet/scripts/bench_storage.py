@@ -8,6 +8,7 @@ import json
 import os
 import random
 import re
+import shutil
 import statistics
 import threading
 import time
@@ -55,6 +56,7 @@ MAX_HUNG_SECONDS = 45
 MAX_IDLE_GIGABYTES = 2
 MAX_IDLE_RATIO = 2
 MAX_RESTIC_RATIO = 1.5
+MAX_EXTRA_SPACE = 0.05
 
 ROUNDS = 3
 PGBENCH_SECONDS = 4
@@ -341,11 +343,11 @@ def idle(cluster: Cluster, report: Report, _: Namespace) -> None:
 
 
 def backup(cluster: Cluster, report: Report, args: Namespace) -> None:
-    """Back up a running task's volume into an empty local repository, with a warm page cache."""
+    """Back up a running task's volume twice, with 1 % of its files changed in between."""
     n1 = cluster.first
     files = new_volume(cluster, n1)
     fill(files, args.size)
-    start_db(cluster, n1)
+    start_db(cluster, n1, on_start="while sleep 1; do date >>/data/log; done")
     ours, theirs = path_repository(n1), path_repository(n1)
     configure(n1, ours)
     restic = [
@@ -359,15 +361,27 @@ def backup(cluster: Cluster, report: Report, args: Namespace) -> None:
     run(*restic, "init")
     inside = n1.disk / files.relative_to(n1.path(n1.disk))
 
-    run("sync", "--file-system", files, timeout=TIMEOUT)
-    baseline = timed(lambda: run(*restic, "backup", inside, timeout=TIMEOUT))
-    run("sync", "--file-system", files, timeout=TIMEOUT)
-    seconds = timed(lambda: back_up(n1))
-    expect("all data is stored", ours.stored_bytes() > args.size * MIB, True)
-    pause = n1.json("backup", "inspect")["longest_pause_ms"]
-    print(f"{args.size} MiB: restic {baseline:.1f} s, backup {seconds:.1f} s, pause {pause} ms")
-    with report.test(f"a backup takes {seconds / baseline:.2f} times as long as restic"):
-        at_most(seconds / baseline, MAX_RESTIC_RATIO)
+    for which in ("first", "second"):
+        run("sync", "--file-system", files, timeout=TIMEOUT)
+        baseline = timed(lambda: run(*restic, "backup", inside, timeout=TIMEOUT))
+        run("sync", "--file-system", files, timeout=TIMEOUT)
+        before = peak = shutil.disk_usage(files).used
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(timed, lambda: back_up(n1))
+            while not running.done():
+                peak = max(peak, shutil.disk_usage(files).used)
+                time.sleep(0.05)
+        seconds, pause = running.result(), n1.json("backup", "inspect")["longest_pause_ms"]
+        expect("all data is stored", ours.stored_bytes() > args.size * MIB, True)
+        print(f"{args.size} MiB: restic {baseline:.1f} s, backup {seconds:.1f} s, pause {pause} ms")
+        with report.test(f"the {which} backup takes {seconds / baseline:.2f} times restic's time"):
+            at_most(seconds / baseline, MAX_RESTIC_RATIO)
+        for file in sorted(files.glob("*/*"))[::100]:
+            file.write_bytes(os.urandom(file.stat().st_size))
+    # The repository is on the same disk, so this includes its growth.
+    extra = (peak - before) / (args.size * MIB)
+    with report.test(f"the second backup needs {extra:.1%} of extra space"):
+        at_most(extra, MAX_EXTRA_SPACE)
 
 
 def create_replicated(cluster: Cluster, name: str, mebibytes: int) -> None:

@@ -28,6 +28,6 @@ pub use job::{
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
 pub use protocol::{advert, bulletin, condition, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
-    bid_round as round, checkpoint, disk_space as room, fact, intent, log, mirror, object,
+    bid_round as round, checkpoint, disk_space as room, fact, intent, log, mirror, object, origin,
     outcomes as endings, overlay, settings, state, volume,
 };

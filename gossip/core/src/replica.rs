@@ -10,6 +10,7 @@ pub mod intent;
 pub mod log;
 pub mod mirror;
 pub mod object;
+pub mod origin;
 pub mod outcomes;
 pub mod overlay;
 pub mod settings;

@@ -2,6 +2,7 @@
 
 mod actions;
 mod compose_text;
+mod definitions;
 pub(crate) mod duplicates;
 mod home;
 mod inventory;

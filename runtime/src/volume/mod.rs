@@ -5,6 +5,7 @@
 //! have inside of containers, so a set-user-id program in one is root's.
 
 mod archive;
+mod baseline;
 mod chunks;
 mod frames;
 pub mod ownership;
@@ -26,10 +27,11 @@ pub(crate) mod tree;
 
 pub(crate) use self::archive::Archiver;
 pub use self::archive::{export, import};
+pub use self::baseline::Baseline;
 pub use self::frames::reencode_frame;
 pub use self::receive::receive;
 pub use self::send::Sender;
-pub use self::snapshot::{RootMetadata, Snapshot, is_unchanged_since};
+pub use self::snapshot::{Placeholders, RootMetadata, Snapshot};
 pub use self::store::{Directory, Store, fingerprint};
 pub use self::tree::disk_usage;
 pub use self::users::users;

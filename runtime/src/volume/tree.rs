@@ -57,16 +57,21 @@ impl Metadata {
             FileType::Symlink => rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes(),
             _ => Vec::new(),
         };
-        Ok(Self {
+        Ok(Self { target, xattrs: xattrs(dir, name)?, ..Self::of_stat(stat) })
+    }
+
+    fn of_stat(stat: &Stat) -> Self {
+        let kind = FileType::from_raw_mode(stat.st_mode);
+        Self {
             mode: stat.st_mode,
             uid: stat.st_uid,
             gid: stat.st_gid,
             size: if kind.is_file() { stat.st_size.try_into().unwrap_or(0) } else { 0 },
             modified: (stat.st_mtime, stat.st_mtime_nsec.try_into().unwrap_or(0)),
             device: if kind.is_block_device() || kind.is_char_device() { stat.st_rdev } else { 0 },
-            target,
-            xattrs: xattrs(dir, name)?,
-        })
+            target: Vec::new(),
+            xattrs: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn kind(&self) -> FileType {
@@ -123,12 +128,29 @@ pub(crate) fn walk(
     root: BorrowedFd<'_>,
     visit: &mut dyn FnMut(Entry) -> io::Result<()>,
 ) -> io::Result<()> {
+    walk_with_paths(root, &|_, _| false, &mut |_, entry| visit(entry))
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&[Name], Entry) -> io::Result<()>;
+
+/// The same with each entry's path. A file that `is_known` is not opened, and is visited as a special one
+/// without extended attributes.
+pub(super) fn walk_with_paths(
+    root: BorrowedFd<'_>,
+    is_known: &dyn Fn(&[Name], &Stat) -> bool,
+    visit: Visit<'_>,
+) -> io::Result<()> {
     let metadata = Metadata::of(root, b".", &rustix::fs::fstat(root)?)?;
-    Walk { visit, path: Vec::new(), links: BTreeMap::new() }.directory(root, Name::new(), metadata)
+    Walk { visit, is_known, path: Vec::new(), links: BTreeMap::new() }.directory(
+        root,
+        Name::new(),
+        metadata,
+    )
 }
 
 struct Walk<'a> {
-    visit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
+    visit: Visit<'a>,
+    is_known: &'a dyn Fn(&[Name], &Stat) -> bool,
     path: Vec<Name>,
     /// The first path of each file that has several, by device and inode.
     links: BTreeMap<(u64, u64), Vec<Name>>,
@@ -139,11 +161,11 @@ impl Walk<'_> {
         if self.path.len() >= DEPTH_MAX {
             return Err(io::Error::other(format!("directories nest deeper than {DEPTH_MAX}")));
         }
-        (self.visit)(Entry::Enter(name, metadata.clone()))?;
+        (self.visit)(&self.path, Entry::Enter(name, metadata.clone()))?;
         let children = names(dir).or_else(|it| if is_race(&it) { Ok(Vec::new()) } else { Err(it) });
         for name in children? {
             self.path.push(name.clone());
-            match open(dir, &name) {
+            match open(dir, &name, |stat| (self.is_known)(&self.path, stat)) {
                 Ok((stat, metadata, fd)) => self.entry(name, stat, metadata, fd)?,
                 Err(error) if is_race(&error) => {}
                 Err(error) => {
@@ -156,7 +178,7 @@ impl Walk<'_> {
             }
             self.path.pop();
         }
-        (self.visit)(Entry::Leave(metadata))
+        (self.visit)(&self.path, Entry::Leave(metadata))
     }
 
     fn entry(
@@ -166,7 +188,7 @@ impl Walk<'_> {
         metadata: Metadata,
         fd: Option<OwnedFd>,
     ) -> io::Result<()> {
-        let Some(fd) = fd else { return (self.visit)(Entry::Special(name, metadata)) };
+        let Some(fd) = fd else { return (self.visit)(&self.path, Entry::Special(name, metadata)) };
         if metadata.kind().is_dir() {
             return self.directory(fd.as_fd(), name, metadata);
         }
@@ -174,10 +196,10 @@ impl Walk<'_> {
             let first = self.links.entry((stat.st_dev, stat.st_ino));
             let first = first.or_insert_with(|| self.path.clone());
             if *first != self.path {
-                return (self.visit)(Entry::HardLink(name, first.clone()));
+                return (self.visit)(&self.path, Entry::HardLink(name, first.clone()));
             }
         }
-        (self.visit)(Entry::File(name, metadata, fd.into(), stat))
+        (self.visit)(&self.path, Entry::File(name, metadata, fd.into(), stat))
     }
 }
 
@@ -186,9 +208,16 @@ fn is_race(error: &io::Error) -> bool {
 }
 
 /// Opens directories and regular files only.
-fn open(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<(Stat, Metadata, Option<OwnedFd>)> {
+fn open(
+    dir: BorrowedFd<'_>,
+    name: &[u8],
+    is_known: impl Fn(&Stat) -> bool,
+) -> io::Result<(Stat, Metadata, Option<OwnedFd>)> {
     let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
     let kind = FileType::from_raw_mode(stat.st_mode);
+    if kind.is_file() && is_known(&stat) {
+        return Ok((stat, Metadata::of_stat(&stat), None));
+    }
     if !kind.is_dir() && !kind.is_file() {
         return Ok((stat, Metadata::of(dir, name, &stat)?, None));
     }

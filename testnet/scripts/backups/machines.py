@@ -40,6 +40,18 @@ def replace_hosts(cluster: Cluster, count: int) -> None:
     wait_for_members(hosts)
 
 
+def spare_host(cluster: Cluster, number: int) -> Host:
+    """Start another cluster of one host in the same LAN."""
+    first = cluster.first
+    host = type(first)(first.binary, cluster.scratch, number, Setup.disk_bytes)
+    host.flags = first.flags
+    host.power_on()
+    cluster.cleanup.callback(host.power_off)
+    cluster.cleanup.callback(_stop_agent, host)
+    host.up()
+    return host
+
+
 def _stop_agent(host: Host) -> None:
     if host.powered:
         host.cli("down", "--stop-tasks", check=False)

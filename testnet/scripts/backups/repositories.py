@@ -53,6 +53,12 @@ class Repository:
         return sum(pack.stat().st_size for pack in self.packs())
 
 
+def flip_a_byte(pack: Path) -> None:
+    content = bytearray(pack.read_bytes())
+    content[len(content) // 2] ^= 1
+    pack.write_bytes(content)
+
+
 def install_rclone() -> Path:
     return conda_program("rclone", "rclone=1.73.3")
 
@@ -79,6 +85,14 @@ def quick_repository(host: Host) -> Repository:
     repository = path_repository(host)
     create_repository(repository.files, repository.password_file.read_text().strip())
     return repository
+
+
+def nas_repository(scratch: Path) -> Repository:
+    """Return a quick one that every host has at the same path."""
+    directory = _directory_with_password(scratch)
+    files, password = directory / "files", directory / "password"
+    create_repository(files, password.read_text().strip())
+    return Repository(str(files), password, files)
 
 
 @contextmanager

@@ -84,6 +84,17 @@ def warns(host: Host) -> bool:
     return any("backup" in warning for warning in host.read("status").get("warnings", []))
 
 
+def problem_codes(host: Host) -> set[str]:
+    return {problem["code"] for problem in host.read("status").get("problems", [])}
+
+
+def wait_until_lost(observer: Host, lost: Host) -> None:
+    def state() -> list[str]:
+        return [node["state"] for node in observer.listed("nodes") if node["name"] == lost.name]
+
+    eventually(f"the state of {lost.name}", state, ["dead"])
+
+
 def expect_warning(cluster: Cluster, *, shown: bool) -> None:
     eventually("the backup warning", lambda: set(map(warns, cluster.powered)), {shown})
 
@@ -100,7 +111,7 @@ def wait_for_copies(cluster: Cluster, volume: str) -> None:
 
 
 def install() -> None:
-    apt_install("openssl", "restic")
+    apt_install("openssl", "restic", "util-linux-extra")
     install_rclone()
     install_recent_restic()
     install_sshd()

@@ -1,8 +1,11 @@
 """Backups of running tasks: consistency, the bounded pause and the pre-backup command."""
 
 import json
+import mmap
 import os
+import shutil
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -11,8 +14,10 @@ import pytest
 from ..common import run, wait_until
 from ..compose.steps import new_project, service
 from ..data.steps import expect_rows
-from ..volumes.steps import BUSYBOX, create_volume, daemon, expect_running
+from ..replication.disks import cached_bytes
+from ..volumes.steps import BUSYBOX, create_volume, daemon, eventually, expect_running
 from ..volumes.tree import MIB
+from .machines import restic_delayed
 from .repositories import quick_repository
 from .steps import (
     back_up,
@@ -20,6 +25,7 @@ from .steps import (
     expect_warning,
     files_of,
     new_volume,
+    problem_codes,
     restore_copy,
     start_db,
 )
@@ -74,10 +80,57 @@ def test_volumes_of_a_task_are_captured_at_one_instant(cluster, repository, flag
     assert before <= third <= second <= first <= third + 1
 
 
+def test_unchanged_files_are_neither_copied_nor_read(cluster, repository):
+    n1, n2 = cluster.hosts
+    files, content = new_volume(cluster, n2), os.urandom(MIB) * 48
+    (files / "large").write_bytes(content)
+    os.link(files / "large", files / "link")
+    start_db(cluster, n2, on_start="while :; do echo >>/data/log; usleep 20000; done")
+    filler = n2.path(n2.disk / "filler")
+    # A copy leaves 128 MiB free.
+    run("fallocate", "-l", str(shutil.disk_usage(files).free - 160 * MIB), filler)
+    back_up(n1)
+    run("dd", f"if={files}/large", "iflag=nocache", "count=0")
+    (files / "rows").write_text("new")
+    back_up(n1)
+    assert cached_bytes(files / "large") == 0
+    filler.unlink()
+    n1.cli("rm", "db")
+    restored = restore_copy(cluster, "ledger")
+    assert ((restored / "link").read_bytes(), (restored / "rows").read_text()) == (content, "new")
+    assert (restored / "large").stat().st_nlink == 2
+
+
+def test_write_that_changes_no_time_is_saved(cluster, repository):
+    n1, n2 = cluster.hosts
+    files = new_volume(cluster, n2)
+    (files / "table").write_text("aaaa")
+    # Change times are trusted from this age on.
+    time.sleep(2)
+    with (
+        (files / "table").open("r+b") as file,
+        mmap.mmap(file.fileno(), 0) as page,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        with restic_delayed(n2, "--ignore-inode") as wait_for_copy:
+            with restic_delayed(n2, "in-place") as wait_for_draft:
+                first = pool.submit(back_up, n1)
+                wait_for_draft()
+                page[:] = b"bbbb"
+            wait_for_copy()
+            page[:] = b"cccc"
+        first = first.result()["id"]
+    assert (restore_copy(cluster, "ledger", first) / "table").read_text() == "bbbb"
+    time.sleep(2)
+    back_up(n1)
+    assert (restore_copy(cluster, "ledger") / "table").read_text() == "cccc"
+
+
 def test_pause_that_reaches_its_limit_fails_the_volume(cluster):
     n1, n2 = cluster.hosts
-    configure(n1, quick_repository(n1), "--max-pause=10ms")
     large = start_busy_task(cluster, n2)
+    configure(n1, quick_repository(n1), "--max-pause=10ms")
+    eventually("the problem", lambda: "backup_too_slow" in problem_codes(n1), True)
     new_volume(cluster, n2, "idle")
     report = back_up(n1, "partial")
     assert report["volumes"] == ["idle"]

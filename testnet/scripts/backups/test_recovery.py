@@ -9,7 +9,7 @@ import pytest
 
 from ..common import wait_until
 from ..data.steps import expect_output, expect_rows, start_database
-from ..volumes.steps import eventually, record, start_service
+from ..volumes.steps import eventually, expect_error, record, start_service
 from ..volumes.tree import MIB
 from .machines import destroy, replace_hosts
 from .repositories import path_repository, s3_repository, sftp_repository
@@ -31,6 +31,7 @@ def test_partial_backup_starts_no_job_without_its_data(cluster):
     partial = back_up(survivor, "partial")["id"]
 
     replace_hosts(cluster, 1)
+    expect_error(cluster.first, "ambiguous", "backup", "restore", *repository.flags)
     assert "distant" in str(restore_cluster(cluster.first, repository, partial)["stopped"])
     expect_rows(cluster, "old new")
     assert cluster.first.running_on("distant") == []

@@ -15,6 +15,7 @@ from .repositories import (
     S3_KEY_ID,
     S3_SECRET,
     SSH_PORT,
+    flip_a_byte,
     install_recent_restic,
     path_repository,
     s3_repository,
@@ -102,12 +103,6 @@ def test_bad_settings_leave_the_old_ones(cluster, repository):
     assert refuses(n1, other)
     back_up(n1)
     assert repository.packs()
-
-
-def flip_a_byte(pack):
-    content = bytearray(pack.read_bytes())
-    content[len(content) // 2] ^= 1
-    pack.write_bytes(content)
 
 
 @pytest.mark.parametrize("damage", [flip_a_byte, os.unlink])

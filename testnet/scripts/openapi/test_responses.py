@@ -40,6 +40,7 @@ EXCLUDED = (
     "inspect_backup",
     "verify_backup",
     "restore_backup",
+    "replace_node",
     "pull_image",
     "push_image",
     "ensure_image",

@@ -131,6 +131,16 @@ def test_getting_started_and_recovery(cluster):
     identity = file("h2", "h2.tar").read_bytes()
     site["h1"].cli("exec", "visits-db", "redis-cli", "set", "visits", "2000")
 
+    site.install("h8")
+    file("h8", "backup-password").write_bytes(password)
+    page.run_block("A drill")
+    assert wiki_page(site["h8"]) == "welcome"
+    page.run("A drill")
+    destroy(site["h8"])
+    site["h1"].cli("exec", "wiki", "rm", "/pages/home")
+    page.run("One lost file")
+    assert wiki_page(site["h1"]) == "welcome"
+
     assert site["h2"].running_on("visits-db") == ["h1"]
     assert receiver.alerts(ALERTS) == []
     destroy(site["h1"])
@@ -140,7 +150,8 @@ def test_getting_started_and_recovery(cluster):
     site.install("h4")
     page.run("A dead node")
     assert wiki_page(site["h2"]) == "welcome"
-    assert site["h2"].running_on("wiki") == ["h2"]
+    assert site["h2"].running_on("wiki") == ["h4"]
+    site["h2"].cli("volume", "move", "pages", "h2")
     wait_for_copies(cluster, VOLUME)
     wait_for_no_problems(site["h2"])
 

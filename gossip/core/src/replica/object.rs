@@ -80,6 +80,8 @@ pub enum Kind {
     Syslog,
     /// The [`ClusterSettings`](crate::settings::ClusterSettings).
     Settings,
+    /// Where a restored cluster comes from.
+    Origin,
 }
 
 impl Kind {
@@ -110,6 +112,7 @@ impl Kind {
             Self::AlertState => "alert-state",
             Self::Syslog => "syslog",
             Self::Settings => "settings",
+            Self::Origin => "origin",
         }
     }
 

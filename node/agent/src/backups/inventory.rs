@@ -19,11 +19,11 @@ use starling_api::volumes::CopyRole;
 use starling_core::Core;
 use starling_core::view::{Ended, JobState};
 
-use super::manifest::{Content, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
+use super::manifest::{Content, EXCLUDED, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
 use crate::objects::StoredValue;
 use crate::store::Reader;
 
-const ALWAYS_OMITTED: &str = "logs, writable layers, earlier versions of jobs, project files that no service mounts, and the nodes' keys and settings";
+const ALWAYS_OMITTED: &str = "logs, writable layers, earlier versions of jobs, project files that no Compose file names, and the nodes' keys and settings";
 /// Every host has its own, and no application keeps data there.
 const PROVIDED: [&str; 14] = [
     "/boot",
@@ -51,6 +51,7 @@ pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
         Kind::Mirror,
         Kind::Backup,
         Kind::BackupStatus,
+        Kind::Origin,
         Kind::AlertState,
         Kind::Retained,
         Kind::Framework,
@@ -90,16 +91,7 @@ pub(super) fn overlap(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
 /// The manifest without its objects and images, and the objects still encrypted.
 pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<StoredValue>) {
     let (core, state) = (reader.core, reader.core.state());
-    let nodes = state.nodes().map(|(id, card)| {
-        (
-            *id,
-            Node {
-                name: card.name.clone(),
-                labels: card.labels.clone(),
-                pools: card.pools.clone(),
-            },
-        )
-    });
+    let nodes = state.nodes().map(|(id, card)| (*id, Node::of(card)));
     let mut manifest = Manifest {
         format: FORMAT,
         nodes: nodes.collect(),
@@ -151,7 +143,7 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
     for item in manifest.items.iter_mut().filter(|item| {
         excluded.iter().any(|name| Path::new(&item.source.name()) == Path::new(name))
     }) {
-        item.outcome = Outcome::Omitted("it is excluded".to_owned());
+        item.outcome = Outcome::Omitted(EXCLUDED.to_owned());
     }
     let saved: Vec<_> = manifest
         .items
@@ -239,7 +231,8 @@ fn add_volumes(core: &Core, manifest: &mut Manifest) {
 }
 
 fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
-    let (mut paths, mut optional) = (BTreeSet::new(), recorded_paths(reader));
+    let (mut paths, mut optional) =
+        (BTreeSet::new(), recorded_paths(reader, |record| record.data_paths));
     for Job { spec, nodes, .. } in &manifest.jobs {
         let (name, directory) = (
             spec.reference(),
@@ -292,26 +285,36 @@ fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
     optional.retain(|(home, path)| {
         !paths.iter().any(|(node, mounted)| node == home && overlap(path, mounted))
     });
-    for (all, is_required) in [(paths, true), (optional, false)] {
+    let mut definitions =
+        &(&recorded_paths(reader, ProjectRecord::definition_files) - &paths) - &optional;
+    for (_, path) in definitions.extract_if(.., |(node, _)| reader.core.is_lost(node)) {
+        manifest.omitted.insert(format!("{path}: its node is unreachable"));
+    }
+    for (all, is_required, is_definition) in
+        [(paths, true, false), (optional, false, false), (definitions, false, true)]
+    {
         manifest.items.extend(all.into_iter().map(|(node, path)| Item {
             node,
-            source: Source::Path { path, is_required },
+            source: Source::Path { path, is_required, is_definition },
             outcome: Outcome::Planned,
         }));
     }
 }
 
 /// A project's data outlives `down`, as its volumes do.
-fn recorded_paths(reader: Reader<'_>) -> BTreeSet<(NodeId, String)> {
+fn recorded_paths(
+    reader: Reader<'_>,
+    paths_of: fn(ProjectRecord) -> BTreeSet<String>,
+) -> BTreeSet<(NodeId, String)> {
     let (state, mut all) = (reader.core.state(), BTreeSet::new());
     for document in reader.documents.list(Collection::Projects, None) {
-        if let Ok(ProjectRecord { home: Some(home), data_paths, .. }) =
-            ProjectRecord::deserialize(&document.value)
+        if let Ok(record) = ProjectRecord::deserialize(&document.value)
+            && let Some(home) = record.home.clone()
             && state.node(&home.node).is_some()
             && !state.is_out(&home.node)
         {
             all.extend(
-                data_paths
+                paths_of(record)
                     .into_iter()
                     .filter(|path| !is_system(path))
                     .map(|path| (home.node, path)),

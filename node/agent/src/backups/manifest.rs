@@ -20,12 +20,17 @@ pub(super) const FORMAT: u32 = 1;
 /// The name of a single file in its snapshot.
 pub(super) const FILE: &str = "file";
 pub(super) const IMAGE_FILE: &str = "image.tar";
+pub(super) const EXCLUDED: &str = "it is excluded";
+pub(super) const DELETED: &str = "it no longer exists";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) format: u32,
     /// Without the repository's credentials.
     pub(super) settings: Option<BackupSettings>,
+    /// The first release with backups refuses settings that have it.
+    #[serde(default)]
+    pub(super) verify_schedule: Option<String>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) jobs: Vec<Job>,
     /// Each with its plaintext in base64. The repository's password protects it.
@@ -36,11 +41,31 @@ pub(super) struct Manifest {
     pub(super) omitted: BTreeSet<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) labels: Labels,
     pub(super) pools: Pools,
+    #[serde(default)]
+    pub(super) addresses: Vec<String>,
+}
+
+impl Node {
+    pub(super) fn of(card: &gossip_core::fact::NodeCard) -> Self {
+        Self {
+            name: card.name.clone(),
+            labels: card.labels.clone(),
+            pools: card.pools.clone(),
+            addresses: card.addresses.clone(),
+        }
+    }
+}
+
+/// Tells the same data in two backups. A volume that started empty again has another id.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DataId {
+    Volume(u64),
+    Path(NodeId, String),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,6 +99,9 @@ pub(super) enum Source {
     Path {
         path: String,
         is_required: bool,
+        /// A Compose file, or a file that one names.
+        #[serde(default)]
+        is_definition: bool,
     },
     Image {
         id: Digest,
@@ -94,6 +122,9 @@ pub(super) enum Outcome {
 pub(super) struct Content {
     /// An empty directory has none.
     pub(super) snapshot: Option<String>,
+    /// The snapshot with the files' own inodes and change times. The next backup skips what it has.
+    #[serde(default)]
+    pub(super) parent: Option<String>,
     /// Set for a directory.
     pub(super) root: Option<RootMetadata>,
     /// The directories above a path, from its parent up. Null where the agent cannot read one.
@@ -111,6 +142,10 @@ pub(super) fn name_of(copy: &VolumeCopy) -> Name {
 }
 
 impl Source {
+    pub(super) fn is_definition(&self) -> bool {
+        matches!(self, Self::Path { is_definition: true, .. })
+    }
+
     pub(super) fn name(&self) -> String {
         match self {
             Self::Volume { copy, .. } => reference(&name_of(copy).0, &copy.name),
@@ -133,6 +168,28 @@ impl std::fmt::Display for Source {
 }
 
 impl Item {
+    /// `None` for an image.
+    pub(super) fn data_id(&self) -> Option<DataId> {
+        match &self.source {
+            Source::Volume { copy, .. } => Some(DataId::Volume(copy.id)),
+            Source::Path { path, .. } => Some(DataId::Path(self.node, path.clone())),
+            Source::Image { .. } => None,
+        }
+    }
+
+    pub(super) fn snapshot(&self) -> Option<&str> {
+        self.content()?.snapshot.as_deref()
+    }
+
+    /// Whether it was saved, and no backup command has failed.
+    pub(super) fn is_good(&self) -> bool {
+        self.content().is_some_and(|content| content.defect.is_none())
+    }
+
+    pub(super) fn failure(&self) -> Option<&str> {
+        if let Outcome::Failed(why) = &self.outcome { Some(why) } else { None }
+    }
+
     pub(super) fn content(&self) -> Option<&Content> {
         if let Outcome::Saved(content) = &self.outcome { Some(content) } else { None }
     }
@@ -146,10 +203,13 @@ impl Manifest {
     pub(super) fn report(&self, summary: BackupSummary) -> BackupReport {
         let (mut failures, mut omitted) =
             (self.failures.clone(), Vec::from_iter(self.omitted.clone()));
-        let (mut volumes, mut directories) = (BTreeSet::new(), BTreeSet::new());
+        let [mut volumes, mut directories, mut project_files] = [const { BTreeSet::new() }; 3];
         for Item { node, source, outcome } in &self.items {
             let describe = |why: &str| format!("{source} on {}: {why}", self.node_name(node));
             match outcome {
+                Outcome::Saved(_) if source.is_definition() => {
+                    _ = project_files.insert(source.name())
+                }
                 Outcome::Saved(content) => {
                     failures.extend(content.defect.as_deref().map(describe));
                     volumes.extend(matches!(source, Source::Volume { .. }).then(|| source.name()));
@@ -172,6 +232,7 @@ impl Manifest {
             summary,
             volumes: Vec::from_iter(volumes),
             directories: Vec::from_iter(directories),
+            project_files: Vec::from_iter(project_files),
             failures,
             omitted,
             longest_pause_ms,

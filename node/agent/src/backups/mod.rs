@@ -5,16 +5,20 @@
 //!             └▶ last, the manifest: jobs, objects, and the ids of those snapshots
 //! ```
 //!
-//! Invariant: a backup exists only once its manifest does, and only that makes older ones expire.
+//! Invariant: a backup exists only once its manifest does.
 
 mod capture;
 mod catalog;
+mod drill;
+mod history;
 mod inventory;
 mod manifest;
 mod node_map;
 mod operation;
 mod relay;
+mod repository;
 mod restic;
+mod restic_errors;
 mod restore;
 mod restore_jobs;
 mod run;
@@ -31,17 +35,21 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use starling_api::types::{Accepted, Complaint};
-use starling_api::volumes::backups::{Backend, BackupSettings, Repository};
+use starling_api::volumes::backups::{Backend, BackupSettings, BackupSettingsView, Repository};
 use starling_core::effect::Ack;
 use tokio::sync::{Mutex, MutexGuard};
 
+pub(crate) use self::drill::refuse_in_drill;
 use self::operation::{Call, Progress};
+use self::repository::KnownItems;
+use self::repository::health::{self, Health};
 use self::restic::{Restic, Site};
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
 use crate::host::grants::{Grants, resolve};
 use crate::images::ImageManager;
+use crate::network::NetworkManager;
 use crate::objects::write::Write;
 use crate::store::Commit;
 use crate::volumes::VolumeManager;
@@ -54,6 +62,8 @@ pub(crate) struct Backups {
     agent: Agent,
     images: ImageManager,
     volumes: VolumeManager,
+    network: NetworkManager,
+    known_items: KnownItems,
     /// Held while this node coordinates a backup or a restore.
     coordinating: Arc<Mutex<()>>,
     /// Held while it saves its own data.
@@ -117,11 +127,18 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Backups {
-    pub(crate) fn new(agent: &Agent, images: &ImageManager, volumes: &VolumeManager) -> Self {
+    pub(crate) fn new(
+        agent: &Agent,
+        images: &ImageManager,
+        volumes: &VolumeManager,
+        network: &NetworkManager,
+    ) -> Self {
         Self {
             agent: agent.clone(),
             images: images.clone(),
             volumes: volumes.clone(),
+            network: network.clone(),
+            known_items: KnownItems::default(),
             coordinating: Arc::default(),
             capturing: Arc::default(),
         }
@@ -151,6 +168,32 @@ impl Backups {
         .map_err(failed)
     }
 
+    async fn is_configured(&self, site: &Site) -> bool {
+        self.configured()
+            .await
+            .is_ok_and(|own| own.settings.repository.location == site.repository.location)
+    }
+
+    pub(crate) async fn settings(&self) -> Result<BackupSettingsView, ServiceError> {
+        let Configured { settings, node } = self.configured().await?;
+        let BackupSettings { repository, schedule, keep, max_pause_ms, exclude, .. } = settings;
+        let (health, node) = self
+            .agent
+            .store
+            .look(move |core, _| (Health::of(core), node.map(|node| core.node_name(&node))))
+            .await?;
+        let verify_schedule = health.verify_cron(schedule.is_some());
+        Ok(BackupSettingsView {
+            repository: repository.location,
+            node,
+            schedule,
+            verify_schedule,
+            keep,
+            max_pause_ms,
+            exclude,
+        })
+    }
+
     /// Whether this node would let a job of that user have the path.
     async fn allows(&self, user: Option<u32>, path: &str, how: Use) -> Result<bool, Gone> {
         let trusts_jobs = self
@@ -166,13 +209,33 @@ impl Backups {
                 .is_ok())
     }
 
+    /// Whether the repository is a path of a node that is gone, and this node has it too, as with a NAS.
+    async fn is_inherited(&self, site: &Site) -> Result<bool, Gone> {
+        let node = site.node;
+        let is_gone = self
+            .agent
+            .store
+            .look(move |core, _| {
+                node.is_some_and(|node| core.is_lost(&node) || core.state().is_out(&node))
+            })
+            .await?;
+        Ok(is_gone
+            && tokio::fs::metadata(format!("{}/config", site.repository.location)).await.is_ok())
+    }
+
     /// A path that the caller gives is one of this node.
     async fn site(
         &self,
         principal: &Principal,
         given: Option<Repository>,
     ) -> Result<Site, ServiceError> {
-        let Some(mut repository) = given else { return Ok(self.configured().await?.site()) };
+        let mut repository = match given {
+            Some(repository) => repository,
+            None => match self.configured().await?.site() {
+                site if self.is_inherited(&site).await? => site.repository,
+                site => return Ok(site),
+            },
+        };
         if repository.backend().map_err(ServiceError::invalid)? != Backend::Path {
             return Ok(Site { repository, node: None });
         }
@@ -206,10 +269,15 @@ impl Backups {
                     .hint("see `starling backup configure --help`"),
             )
         };
-        settings
-            .schedule
-            .clone()
-            .map_or(Ok(()), |cron| Schedule::new(cron, None).check())
+        refuse_in_drill(&self.agent, "writes nothing to a repository").await?;
+        let schedules = [
+            settings.schedule.clone(),
+            settings.verify_schedule.clone().filter(|cron| cron != "off"),
+        ];
+        schedules
+            .into_iter()
+            .flatten()
+            .try_for_each(|cron| Schedule::new(cron, None).check())
             .map_err(invalid)?;
         if !PAUSES_MS.contains(&settings.max_pause_ms) || settings.exclude.len() > EXCLUDED_MAX {
             return Err(invalid(format!(
@@ -249,7 +317,9 @@ impl Backups {
                 .filter_map(Result::err)
                 .map(|error| format!("backups may be partial: {}", cause(error))),
         );
-        self.stage_settings(Some(Configured { settings, node: site.node }), &mut commit).await?;
+        let configured = Configured { settings, node: site.node };
+        let slow = self.too_slow(&configured).await?;
+        self.stage_settings(Some((configured, slow)), &mut commit).await?;
         self.agent.commit(principal, commit, Ack::Replicated).await
     }
 
@@ -261,11 +331,47 @@ impl Backups {
         self.agent.commit(principal, commit, Ack::Replicated).await
     }
 
-    async fn stage_settings(
+    async fn stage(
         &self,
-        configured: Option<Configured>,
+        name: ObjectName,
+        value: Option<impl Serialize>,
         commit: &mut Commit,
     ) -> Result<(), ServiceError> {
+        let (version, name) =
+            self.agent.store.look(move |core, _| (core.state().version_of(&name), name)).await?;
+        commit.put(name, version, value)
+    }
+
+    /// `new` also has the data that is too busy for its pause.
+    async fn stage_settings(
+        &self,
+        new: Option<(Configured, Vec<String>)>,
+        commit: &mut Commit,
+    ) -> Result<(), ServiceError> {
+        let old = self.agent.store.look(|core, _| Health::of(core)).await?;
+        let (configured, health) = match new {
+            Some((mut configured, slow)) => {
+                let known = if self.is_configured(&configured.site()).await {
+                    old
+                } else {
+                    Health::default()
+                };
+                // A released agent refuses settings that have this field.
+                let verify_schedule = configured.settings.verify_schedule.take();
+                (
+                    Some(configured),
+                    Some(Health {
+                        verify_schedule,
+                        verify_started: crate::host::clock::wall_now().0,
+                        slow,
+                        ..known
+                    }),
+                )
+            }
+            None => (None, None),
+        };
+        commit.notices.extend(health.as_ref().and_then(Health::slow_warning));
+        self.stage(health::object(), health, commit).await?;
         status::stage(&self.agent, configured.as_ref(), commit).await?;
         self.settings_object()
             .await?

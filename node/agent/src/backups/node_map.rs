@@ -71,6 +71,31 @@ impl NodeMap {
         Self { me, cards, successors }
     }
 
+    /// For a cluster in which only one node changes.
+    pub(super) fn replacing(old: NodeId, new: NodeId, cards: BTreeMap<NodeId, NodeCard>) -> Self {
+        let successors = cards.keys().map(|node| (*node, *node)).chain([(old, new)]).collect();
+        Self { me: new, cards, successors }
+    }
+
+    /// Replaces the old nodes in the JSON of a document: their ids, and their names in a pod's placement.
+    pub(super) fn rename(&self, manifest: &Manifest, text: &str) -> String {
+        // In two steps, because a new name may be another node's old one.
+        let (mut text, mut replacements) = (text.to_owned(), Vec::new());
+        for (old, node) in &manifest.nodes {
+            let fields = ["nodeName", "kubernetes.io/hostname"].map(|key| {
+                [&*node.name, self.name(old)].map(|name| format!("\"{key}\":\"{name}\""))
+            });
+            for [from, to] in
+                fields.into_iter().chain([[old.to_string(), self.get(old).to_string()]])
+            {
+                let mark = format!("\0{}\0", replacements.len());
+                text = text.replace(&from, &mark);
+                replacements.push((mark, to));
+            }
+        }
+        replacements.iter().fold(text, |text, (mark, to)| text.replace(mark, to))
+    }
+
     pub(super) fn get(&self, old: &NodeId) -> NodeId {
         self.successors.get(old).copied().unwrap_or(self.me)
     }
@@ -104,6 +129,14 @@ impl NodeMap {
             pools: pools.map(|(name, pool)| (name, Some(pool))).collect(),
             ..Description::default()
         }
+    }
+
+    pub(super) fn apply(&mut self, new: NodeId, description: &Description) {
+        let labels = description
+            .labels
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        self.cards.entry(new).and_modify(|card| card.labels.extend(labels));
     }
 
     /// Notices of the old nodes' labels that their successors lack.

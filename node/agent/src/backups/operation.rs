@@ -11,14 +11,15 @@ use gossip_core::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use starling_api::volumes::backups::BackupEvent;
+use starling_api::volumes::backups::{BackupEvent, PruneRequest};
 use starling_core::effect::{Ack, Ask, Description, Reply};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
 
 use super::manifest::Content;
+use super::repository::locks::Processes;
 use super::restic::{Restic, Site};
-use super::{Backups, capture, failed, unpack};
+use super::{Backups, blocking, capture, failed, unpack};
 use crate::agent::stream::{ByteStream, Lines};
 use crate::error::{Gone, ServiceError, refusal};
 use crate::peer::{PeerError, lasting};
@@ -61,6 +62,15 @@ pub(super) enum Call {
     Unpack(Site, Box<Content>, unpack::Destination),
     Describe(Description),
     RecordMissing(Box<gossip_core::volume::VolumeCopy>),
+    Estimate(capture::Request),
+    /// With the start of a backup's id.
+    Verify(Site, Option<String>),
+    Prune(PruneRequest),
+    Processes,
+    /// Returns once the node knows that the cluster is a drill.
+    AwaitDrill,
+    /// Whether the path is on a network file system, and whether it exists.
+    Locate(String),
 }
 
 pub(super) async fn called(State(backups): State<Backups>, Json(call): Json<Call>) -> Body {
@@ -112,6 +122,18 @@ impl Backups {
             match call {
                 Call::Check(site) => {
                     value(Restic::new(&self.agent, &site).await?.check_access().await?)
+                }
+                Call::Estimate(request) => {
+                    value(progress.while_attended(capture::estimate(self, request)).await?)
+                }
+                Call::Verify(site, id) => {
+                    value(self.verify_here(site, id.as_deref(), progress).await?)
+                }
+                Call::Prune(request) => value(self.prune_here(request, progress).await?),
+                Call::Processes => value(blocking(Processes::of_this_host).await?),
+                Call::AwaitDrill => value(self.await_drill().await?),
+                Call::Locate(path) => {
+                    value(blocking(move || unpack::Location::of(path.as_ref())).await?)
                 }
                 Call::Coordinate => value(self.coordinate(progress).await?),
                 Call::Capture(request) => value(capture::run(self, request, progress).await?),

@@ -27,6 +27,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::restic_errors::is_id;
 use super::{Backups, failed};
 use crate::agent::Agent;
 use crate::error::ServiceError;
@@ -59,7 +60,7 @@ impl Relay {
         let path = format!("{PATH}?root={}&token={token}", segment(root));
         lasting::while_reachable(agent, node, peer::upgrade(agent, node, &path))
             .await
-            .map_err(|error| error.because("it has the backup repository"))?;
+            .map_err(|error| error.because("it has the backup repository").hint("wait for it, or mount the repository on this node and name it with --repository"))?;
         let listener = TcpListener::bind("127.0.0.1:0").await.map_err(failed)?;
         let (location, handle) = (
             format!("rest:http://{}/{token}/", listener.local_addr().map_err(failed)?),
@@ -120,10 +121,6 @@ pub(super) async fn serve(
         }
     });
     Ok(switching())
-}
-
-fn is_id(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 async fn answer(Served { root, token }: &Served, request: Request) -> io::Result<Response> {

@@ -1,6 +1,6 @@
 //! Runs restic 0.14 or later. Credentials reach it by its environment and by files in memory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::operation::Progress;
 use super::relay::Relay;
+use super::restic_errors::{Errors, Fault};
 use super::{cause, failed};
 use crate::agent::Agent;
 use crate::error::ServiceError;
@@ -41,10 +42,9 @@ const LIST_WITHIN: Duration = Duration::from_secs(300);
 const RUN_WITHIN: Duration = Duration::from_secs(72 * 3600);
 const PROGRESS_EVERY: Duration = Duration::from_secs(3);
 const OUTPUT_BYTES_MAX: u64 = 1 << 30;
-const ERROR_LINES: usize = 4;
 
 /// A repository, and the node that has it if it is a path.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Site {
     pub(super) repository: Repository,
     pub(super) node: Option<NodeId>,
@@ -65,6 +65,30 @@ struct Message {
     percent_done: f64,
     total_bytes: u64,
     snapshot_id: String,
+    files_unmodified: u64,
+}
+
+/// How one command has ended.
+pub(super) struct Ended {
+    /// Without the progress lines.
+    output: Vec<u8>,
+    pub(super) errors: Errors,
+    pub(super) fault: Option<Fault>,
+}
+
+pub(super) struct Saved {
+    /// The start of its id.
+    pub(super) snapshot: String,
+    /// How many files it has taken from its parent without reading them.
+    pub(super) skipped: u64,
+    /// Set if it could not read some files.
+    pub(super) gap: Option<ServiceError>,
+}
+
+impl Saved {
+    pub(super) fn complete(self) -> Result<String, ServiceError> {
+        self.gap.map_or(Ok(self.snapshot), Err)
+    }
 }
 
 /// How another process reaches an open file of the agent.
@@ -163,12 +187,58 @@ impl Restic {
         self.run_within(self.command(arguments), LIST_WITHIN, ("", &Progress::NONE)).await
     }
 
+    /// For a command whose failure is a result too.
+    pub(super) async fn attempt(
+        &self,
+        command: Command,
+        label: &str,
+        progress: &Progress,
+    ) -> Result<Ended, ServiceError> {
+        self.execute(command, RUN_WITHIN, (label, progress)).await
+    }
+
+    pub(super) fn output_of(&self, ended: Ended) -> Result<Vec<u8>, ServiceError> {
+        ended.fault.map_or(Ok(ended.output), |fault| Err(ended.errors.error(fault, &self.node)))
+    }
+
+    /// The ids of the repository's files of one kind.
+    pub(super) async fn list(&self, kind: &str) -> Result<Vec<String>, ServiceError> {
+        let output = self
+            .run_within(
+                self.command(&["list", kind, "--no-lock"]),
+                if kind == "locks" { OPEN_WITHIN } else { LIST_WITHIN },
+                ("", &Progress::NONE),
+            )
+            .await?;
+        Ok(String::from_utf8_lossy(&output)
+            .lines()
+            .filter(|line| super::restic_errors::is_id(line))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Whether the help of a command has this word.
+    pub(super) async fn supports(&self, command: &str, word: &str) -> bool {
+        self.query(&[command, "--help"])
+            .await
+            .is_ok_and(|help| String::from_utf8_lossy(&help).contains(word))
+    }
+
     async fn run_within(
+        &self,
+        command: Command,
+        limit: Duration,
+        report: (&str, &Progress),
+    ) -> Result<Vec<u8>, ServiceError> {
+        self.output_of(self.execute(command, limit, report).await?)
+    }
+
+    async fn execute(
         &self,
         mut command: Command,
         limit: Duration,
         (label, progress): (&str, &Progress),
-    ) -> Result<Vec<u8>, ServiceError> {
+    ) -> Result<Ended, ServiceError> {
         let mut child = command.spawn().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => ServiceError::conflict(Complaint::new("no_restic", format!("restic is not installed on {}", self.node)).hint("install restic 0.14 or later on every node, such as with `apt install restic`")),
             _ => failed(format!("cannot start restic on {}: {error}", self.node)),
@@ -176,7 +246,7 @@ impl Restic {
         // It holds this side's copies of the pipes.
         drop(command);
         let (stdout, stderr, mut errors, mut output) =
-            (child.stdout.take(), child.stderr.take(), VecDeque::new(), Vec::new());
+            (child.stdout.take(), child.stderr.take(), Errors::default(), Vec::new());
         let (status, began) = (tokio::sync::watch::Sender::new(Message::default()), Instant::now());
         let read_output = async {
             let mut lines = BufReader::new(stdout?.take(OUTPUT_BYTES_MAX)).split(b'\n');
@@ -193,8 +263,7 @@ impl Restic {
         let read_errors = async {
             let mut lines = BufReader::new(stderr?).split(b'\n');
             while let Some(line) = lines.next_segment().await.ok()? {
-                errors.extend(error_text(&String::from_utf8_lossy(&line)));
-                errors.drain(..errors.len().saturating_sub(ERROR_LINES));
+                errors.add(&String::from_utf8_lossy(&line));
             }
             Some(())
         };
@@ -219,22 +288,15 @@ impl Restic {
             _ = timeout(limit, report) => None,
         };
         match ended {
-            Some(status) if status.success() => return Ok(output),
-            Some(status) if errors.is_empty() => errors.push_back(status.to_string()),
+            Some(status) if errors.text().is_empty() => errors.add(&status.to_string()),
             Some(_) => {}
-            None => errors.push_front(format!("no result after {} s", limit.as_secs())),
+            None => errors.add(&format!("no result after {} s", limit.as_secs())),
         }
-        Err(failed(format!("restic on {}: {}", self.node, Vec::from(errors).join(" ")))
-            .hint("check the repository's location and credentials, and the free space there and on the node"))
+        Ok(Ended { output, fault: errors.fault(ended.and_then(|status| status.code())), errors })
     }
 
     pub(super) async fn check_access(&self) -> Result<(), ServiceError> {
         self.quickly(&["cat", "config", "--no-lock"]).await
-    }
-
-    /// Removes the locks of processes that have died.
-    pub(super) async fn unlock(&self) -> Result<(), ServiceError> {
-        self.quickly(&["unlock"]).await
     }
 
     async fn quickly(&self, arguments: &[&str]) -> Result<(), ServiceError> {
@@ -261,47 +323,47 @@ impl Restic {
         command
     }
 
-    /// Runs a [`Self::backup`], and returns the start of its snapshot's id.
+    /// Runs a [`Self::backup`].
     pub(super) async fn save(
         &self,
         command: Command,
         label: &str,
         progress: &Progress,
-    ) -> Result<String, ServiceError> {
-        let output = self.run(command, label, progress).await?;
-        let messages = output
+    ) -> Result<Saved, ServiceError> {
+        let mut ended = self.attempt(command, label, progress).await?;
+        let gap = ended
+            .fault
+            .take_if(|fault| *fault == Fault::Incomplete)
+            .map(|fault| ended.errors.error(fault, &self.node));
+        let output = self.output_of(ended)?;
+        let mut messages = output
             .split(|byte| *byte == b'\n')
             .filter_map(|line| serde_json::from_slice::<Message>(line).ok());
-        messages
-            .map(|message| message.snapshot_id)
-            .find(|id| !id.is_empty())
-            .ok_or_else(|| failed("restic named no snapshot"))
+        let last = messages
+            .find(|message| !message.snapshot_id.is_empty())
+            .ok_or_else(|| failed("restic named no snapshot"))?;
+        Ok(Saved { snapshot: last.snapshot_id, skipped: last.files_unmodified, gap })
     }
 
+    /// `only` is a relative path in the snapshot.
     pub(super) async fn restore(
         &self,
-        snapshot: &str,
+        (snapshot, only): (&str, Option<&str>),
         target: BorrowedFd<'_>,
         label: &str,
         progress: &Progress,
     ) -> Result<(), ServiceError> {
-        let has_sparse = String::from_utf8_lossy(&self.query(&["restore", "--help"]).await?)
-            .contains("--sparse");
+        let has_sparse = self.supports("restore", "--sparse").await;
+        let literal = |c: char| "\\*?[".contains(c).then_some('\\').into_iter().chain([c]);
+        let include = only.map(|path| {
+            format!("--include=/{}", String::from_iter(path.chars().flat_map(literal)))
+        });
         let mut command = self.command(&["restore", "--json", "--no-lock", "--target", "."]);
         command
             .args(has_sparse.then_some("--sparse"))
+            .args(include)
             .args(["--", snapshot])
             .current_dir(path_of(target));
         self.run(command, label, progress).await.map(drop)
     }
-}
-
-/// Leaves out the lines of Go's stack traces, which have no space or start with a tab.
-fn error_text(line: &str) -> Option<String> {
-    let message = serde_json::from_str::<serde_json::Value>(line)
-        .ok()
-        .and_then(|json| Some(json["message"].as_str()?.replace('\n', " ")));
-    message
-        .or_else(|| (line.contains(' ') && !line.starts_with('\t')).then(|| line.to_owned()))
-        .map(|text| text.chars().take(300).collect())
 }

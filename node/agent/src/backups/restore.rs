@@ -3,41 +3,46 @@
 //! Invariant: jobs are stored last, once all data is on disk. An interrupted restore has therefore
 //! started nothing, and the same command resumes it.
 
+mod choice;
+mod replace;
+mod replacement;
+mod volume;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::path::Path;
+
 use std::time::Duration;
 
 use gossip_core::fact::{NodeCard, RETENTION};
 use gossip_core::id::NodeId;
-use gossip_core::mirror::Replication;
-use gossip_core::object::Kind;
-use gossip_core::volume::{Creator, VolumeCopy};
-use starling_api::times::timestamp;
+use gossip_core::origin::{Ancestor, FormerMember, Origin};
+use gossip_core::overlay::FloatingAddress;
+use gossip_core::volume::Creator;
 use starling_api::types::Complaint;
+use starling_api::volumes::VolumeView;
 use starling_api::volumes::backups::{
-    BackupSettings, BackupState, BackupSummary, RestoreReport, RestoreRequest, VolumeRestore,
+    BackupSettings, BackupSummary, RestoreReport, RestoreRequest,
 };
-use starling_api::volumes::{CopyRole, VolumeView};
 use starling_core::Core;
 use starling_core::effect::{Ack, Description};
 
-use super::catalog::Catalog;
 use super::manifest::{Content, Item, Manifest, Outcome, Source, name_of};
 use super::node_map::NodeMap;
 use super::operation::{Call, Progress};
-use super::restic::{Restic, Site};
-use super::unpack::{self, Destination};
-use super::{Backups, Configured, blocking, failed, restore_jobs};
+use super::repository::Repository;
+use super::restic::Site;
+use super::unpack::{self, Destination, Location};
+use super::{Backups, Configured, blocking, drill, history, restore_jobs};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::{ErrorKind, ServiceError};
 use crate::host::clock::wall_now;
-use crate::volumes::Name;
-use crate::volumes::fill::Target;
 
 /// How long another node's record of a restored volume may take to arrive.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(30);
+
+/// How many restores back a cluster knows its history.
+const ANCESTORS_MAX: usize = 32;
 
 struct Restore {
     backups: Backups,
@@ -55,25 +60,6 @@ fn not_empty(why: String) -> ServiceError {
             .because(why)
             .hint("restore into a new cluster, or restore one volume with --volume"),
     )
-}
-
-/// Two clusters have written at the same time, as after a drill. The newest backup may then have old data.
-fn check_one_cluster(
-    all: &[BackupSummary],
-    chosen: &BackupSummary,
-    own: &str,
-) -> Result<(), ServiceError> {
-    let mut since_first = all.iter().skip_while(|backup| backup.cluster != chosen.cluster);
-    let Some(other) =
-        since_first.find(|backup| backup.cluster != chosen.cluster && backup.cluster != own)
-    else {
-        return Ok(());
-    };
-    let complaint = Complaint::new("ambiguous", "several clusters back up into this repository")
-        .because(format!("{:.12} and {:.12}", chosen.cluster, other.cluster));
-    Err(ServiceError::conflict(
-        complaint.hint("choose an id from `starling backup ls --repository`"),
-    ))
 }
 
 fn leave_out(manifest: &mut Manifest, name: &str) -> Result<(), ServiceError> {
@@ -103,78 +89,147 @@ impl Backups {
     pub(crate) async fn restore(
         &self,
         principal: &Principal,
-        RestoreRequest { backup: query, volume, exclude }: RestoreRequest,
+        request: RestoreRequest,
     ) -> Result<ByteStream, ServiceError> {
-        let (site, principal) = (self.site(principal, query.repository).await?, principal.clone());
-        Ok(self.stream(|backups, progress| async move {
-            let (_alone, restic) =
-                (backups.turn(&progress).await, Restic::new(&backups.agent, &site).await?);
-            if volume.is_none()
-                && backups
-                    .agent
-                    .store
-                    .look(|core, _| core.state().jobs().any(|(_, intent)| !intent.removed))
-                    .await?
-            {
-                return Err(not_empty("it has jobs; `starling ps -a` lists them".to_owned()));
-            }
-            let (catalog, own) =
-                (Catalog::read(&restic).await?, backups.agent.facts.cluster.to_string());
-            // A new cluster may already have backed up its empty state.
-            let wants_own =
-                volume.is_some() && catalog.backups().iter().any(|backup| backup.cluster == own);
-            let is_eligible = |backup: &BackupSummary| {
-                backup.state == BackupState::Complete && (backup.cluster == own) == wants_own
-            };
-            let (backup, mut manifest) =
-                catalog.load(&restic, query.id.as_deref(), is_eligible).await?;
-            if query.id.is_none() && !wants_own {
-                check_one_cluster(&catalog.backups(), &backup, &own)?;
-            }
-            exclude.iter().try_for_each(|name| leave_out(&mut manifest, name))?;
-            progress.say(format!(
-                "restoring from backup {} of {}",
-                backup.id,
-                timestamp(backup.time)
+        request.volume.iter().try_for_each(volume::check)?;
+        if request.volume.is_some() && (request.drill || request.force) {
+            let complaint =
+                Complaint::new("bad_request", "`drill` and `force` are for a whole cluster");
+            return Err(ServiceError::invalid(
+                complaint.hint("restore the volume under a new name instead"),
             ));
-            let newer = catalog
-                .backups()
-                .pop()
-                .filter(|newest| query.id.is_none() && newest.state == BackupState::Partial);
-            let notices = Vec::from_iter(newer.map(|newer| {
-                format!(
-                    "the partial backup {} is newer; see `starling backup inspect {0}`",
-                    newer.id
-                )
-            }));
-            let (cards, report) = (
-                backups.agent.store.look(|core, _| available(core)).await?,
-                RestoreReport { id: backup.id, notices, ..RestoreReport::default() },
-            );
-            backups.agent.audit(&principal, "restore_backup", &report.id);
-            let mut restore = Restore {
-                backups: backups.clone(),
-                principal,
-                site,
-                progress: progress.clone(),
-                cards,
-                report,
-            };
-            match volume {
-                Some(wanted) => Box::pin(restore.one_volume(&manifest, wanted)).await?,
-                None => {
-                    catalog
-                        .check_snapshots(&manifest)
-                        .map(|()| Box::pin(restore.cluster(manifest)))?
-                        .await?
-                }
-            }
-            Ok(restore.report)
+        }
+        let (site, principal) =
+            (self.site(principal, request.backup.repository.clone()).await?, principal.clone());
+        Ok(self.stream(|backups, progress| async move {
+            let _alone = backups.turn(&progress).await;
+            let mut restore = Restore::new(&backups, principal, site, &progress).await?;
+            Box::pin(restore.run(request)).await.map(|()| restore.report)
         }))
     }
 }
 
 impl Restore {
+    async fn new(
+        backups: &Backups,
+        principal: Principal,
+        site: Site,
+        progress: &Progress,
+    ) -> Result<Self, ServiceError> {
+        let cards = backups.agent.store.look(|core, _| available(core)).await?;
+        Ok(Self {
+            backups: backups.clone(),
+            principal,
+            site,
+            progress: progress.clone(),
+            cards,
+            report: RestoreReport::default(),
+        })
+    }
+
+    async fn run(&mut self, request: RestoreRequest) -> Result<(), ServiceError> {
+        let (backups, progress) = (self.backups.clone(), self.progress.clone());
+        let has_jobs = |core: &Core, _| core.state().jobs().any(|(_, intent)| !intent.removed);
+        if request.volume.is_none() && backups.agent.store.look(has_jobs).await? {
+            return Err(not_empty("it has jobs; `starling ps -a` lists them".to_owned()));
+        }
+        let repository = Repository::open(&backups, self.site.clone(), &progress).await?;
+        let backup = match (&request.backup.id, &request.volume) {
+            (Some(id), _) => repository.catalog.find(Some(id))?,
+            (None, Some(wanted)) => {
+                choice::for_volume(&repository, wanted, request.backup.repository.is_some()).await?
+            }
+            (None, None) => choice::for_cluster(&repository).await?,
+        };
+        let mut manifest = repository.catalog.load(&repository.restic, &backup).await?;
+        request.exclude.iter().try_for_each(|name| leave_out(&mut manifest, name))?;
+        progress.say(format!("restoring from {}", history::describe(&backup, wall_now())));
+        (self.report.id, self.report.time) = (backup.id.clone(), Some(backup.time));
+        backups.agent.audit(&self.principal, "restore_backup", &backup.id);
+        if let Some(wanted) = request.volume {
+            return self.one_volume(&manifest, wanted).await;
+        }
+        repository.catalog.check_snapshots(&manifest.items)?;
+        let origin = self.origin(backup, &mut manifest, &request).await?;
+        self.report.drill = origin.is_drill;
+        self.cluster(manifest, origin).await
+    }
+
+    /// Decides whether this cluster becomes production.
+    async fn origin(
+        &mut self,
+        backup: BackupSummary,
+        manifest: &mut Manifest,
+        request: &RestoreRequest,
+    ) -> Result<Origin, ServiceError> {
+        let BackupSummary { cluster, id, time, restored_from, .. } = backup;
+        let members = manifest.nodes.iter().map(|(id, node)| {
+            (*id, FormerMember { name: node.name.clone(), addresses: node.addresses.clone() })
+        });
+        let ancestors = [Ancestor { cluster, id, time }]
+            .into_iter()
+            .chain(restored_from)
+            .take(ANCESTORS_MAX)
+            .collect();
+        let drill = Origin {
+            ancestors,
+            members: members.collect(),
+            is_drill: true,
+            since: None,
+            is_fork: false,
+        };
+        if request.drill {
+            return Ok(drill);
+        }
+        let own = self
+            .backups
+            .agent
+            .store
+            .look(|core, _| {
+                Vec::from_iter(
+                    core.state().floating_addresses().filter(|_| !core.state().is_drill()),
+                )
+            })
+            .await?;
+        let names = manifest.objects.iter().map(|(name, _)| name);
+        let addresses = Vec::from_iter(names.filter_map(|name| {
+            name.name.parse().ok().filter(|address| {
+                FloatingAddress::object(*address) == *name && !own.contains(address)
+            })
+        }));
+        self.progress.say("looking for the original cluster".to_owned());
+        let original = self.backups.find_original(&drill, &addresses).await?;
+        if original.answers() && !request.force {
+            if !addresses.is_empty() {
+                return Err(original.refusal("add --drill to test the backup; to replace that cluster, shut it down first; --force runs both"));
+            }
+            self.report.notices.push(format!("the original cluster still answers ({}), so the restore has stopped short of production", original.signs.join(", ")));
+            return Ok(drill);
+        }
+        manifest.objects.retain(|(name, _)| {
+            original.held.iter().all(|address| FloatingAddress::object(*address) != *name)
+        });
+        self.report.notices.extend(original.notices());
+        Ok(Origin {
+            is_drill: false,
+            since: Some(wall_now()),
+            is_fork: original.answers(),
+            ..drill
+        })
+    }
+
+    /// Production may have the same path on the same server.
+    async fn check_unshared(&self, node: NodeId, path: &str) -> Result<(), ServiceError> {
+        let (agent, locate) = (&self.backups.agent, Call::Locate(path.to_owned()));
+        if agent.store.look(|core, _| core.state().is_drill()).await?
+            && self.backups.call::<Location>(node, locate, &self.progress).await?.is_shared
+        {
+            super::refuse_in_drill(agent, &format!("does not write to the share with {path}"))
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn unpack(
         &mut self,
         node: NodeId,
@@ -200,7 +255,11 @@ impl Restore {
         Ok(())
     }
 
-    async fn cluster(&mut self, mut manifest: Manifest) -> Result<(), ServiceError> {
+    async fn cluster(
+        &mut self,
+        mut manifest: Manifest,
+        origin: Origin,
+    ) -> Result<(), ServiceError> {
         let agent = self.backups.agent.clone();
         let marker = agent.facts.data.join(format!(
             "restoring-{}",
@@ -209,6 +268,9 @@ impl Restore {
         self.check_empty(&manifest, marker.exists()).await?;
         let (created, data) = (marker.clone(), agent.facts.data.clone());
         blocking(move || File::create(created).and_then(|_| File::open(data)?.sync_all())).await?;
+        if origin.is_drill {
+            self.backups.begin_drill(&self.principal, &origin).await?;
+        }
         let mut nodes = NodeMap::new(&manifest, agent.facts.node, self.cards.clone());
         let renamed = manifest.nodes.iter().filter(|(old, node)| nodes.name(old) != node.name);
         self.report
@@ -219,14 +281,7 @@ impl Restore {
         for (node, card) in &self.cards {
             let description = nodes.description(&manifest, node, card);
             if description != Description::default() {
-                nodes.cards.entry(*node).and_modify(|card| {
-                    card.labels.extend(
-                        description
-                            .labels
-                            .iter()
-                            .filter_map(|(name, value)| Some((name.clone(), value.clone()?))),
-                    )
-                });
+                nodes.apply(*node, &description);
                 self.backups.call::<()>(*node, Call::Describe(description), &self.progress).await?;
             }
         }
@@ -244,9 +299,23 @@ impl Restore {
                     "nothing was started; fix the cause and run this again, or add --exclude {}",
                     item.source.name()
                 );
-                self.item(nodes.get(&item.node), &item).await.map_err(|error| {
-                    if error.code() == "no_restic" { error } else { error.hint(hint) }
-                })?;
+                match self.item(nodes.get(&item.node), &item).await {
+                    Ok(()) => {}
+                    Err(error) if error.code() == "no_restic" => return Err(error),
+                    Err(error)
+                        if error.code() == "drill"
+                            || (item.source.is_definition()
+                                && error.code() == "host_path_denied") =>
+                    {
+                        self.report.notices.push(format!(
+                            "{} was not restored: {}",
+                            item.source,
+                            error.one_line()
+                        ));
+                        item.outcome = Outcome::Omitted(String::new());
+                    }
+                    Err(error) => return Err(error.hint(hint)),
+                }
             } else {
                 let (source, from) = (&item.source, manifest.node_name(&item.node));
                 self.report.notices.push(format!("{source} of {from} has no node of its own; `starling backup restore {} --volume {} --from {from} --as NAME` restores it", self.report.id, source.name()));
@@ -263,24 +332,29 @@ impl Restore {
         let mut commit =
             restore_jobs::stage(&agent, &self.principal, (&manifest, &nodes), &mut self.report)
                 .await?;
-        let monitors = [Kind::Alert, Kind::Syslog].map(Kind::as_str);
-        if manifest.objects.iter().any(|(name, _)| monitors.contains(&name.kind.as_str())) {
-            let notice = "alerts, heartbeats and logs go to the same receivers; after a drill, run \
-                          `starling alert rm` and `starling syslog rm`";
-            self.report.notices.push(notice.to_owned());
-        }
+        self.report.notices.push(match origin.is_drill {
+            true => drill::NOTICE.replace("fix: ", ""),
+            false => {
+                "this cluster is production: backups, alerts and schedules continue".to_owned()
+            }
+        });
+        self.backups.stage(Origin::object(), Some(origin), &mut commit).await?;
         if let Some(settings) = manifest.settings
             && self.backups.configured().await.is_err()
         {
-            let settings = BackupSettings { repository: self.site.repository.clone(), ..settings };
+            let settings = BackupSettings {
+                repository: self.site.repository.clone(),
+                verify_schedule: manifest.verify_schedule,
+                ..settings
+            };
             self.backups
-                .stage_settings(Some(Configured { settings, node: self.site.node }), &mut commit)
+                .stage_settings(
+                    Some((Configured { settings, node: self.site.node }, Vec::new())),
+                    &mut commit,
+                )
                 .await?;
-            self.report.notices.push("backups continue into this repository; after a drill, run `starling backup disable`".to_owned());
         }
-        if !commit.is_empty() {
-            agent.commit(&self.principal, commit, Ack::Replicated).await?;
-        }
+        agent.commit(&self.principal, commit, Ack::Replicated).await?;
         self.report.volumes = Vec::from_iter(BTreeSet::from_iter(self.report.volumes.drain(..)));
         blocking(move || fs::remove_file(marker)).await
     }
@@ -362,186 +436,15 @@ impl Restore {
                 self.unpack(self.backups.agent.facts.node, content, Destination::Image(id, names))
                     .await
             }
-            Source::Path { path, .. } => self.unpack(node, content, Destination::Path(path)).await,
+            Source::Path { path, .. } => {
+                if self.report.drill {
+                    self.check_unshared(node, &path).await?;
+                }
+                self.unpack(node, content, Destination::Path(path)).await
+            }
             Source::Volume { copy, replication } => {
                 self.new_volume(node, *copy, replication, content).await
             }
         }
     }
-
-    /// Does nothing if an earlier attempt has restored it.
-    async fn new_volume(
-        &mut self,
-        node: NodeId,
-        copy: VolumeCopy,
-        replication: Option<Replication>,
-        content: Content,
-    ) -> Result<(), ServiceError> {
-        let (name, id, volumes) = (name_of(&copy), copy.id, self.backups.volumes.clone());
-        let reference = gossip_core::spec::reference(&name.0, &name.1);
-        let is_there = |volume: &VolumeView| {
-            volume.replication.is_some()
-                || volume
-                    .copies
-                    .iter()
-                    .any(|copy| copy.key() == id && copy.state != CopyRole::Moving)
-        };
-        let able = Vec::from_iter(
-            self.cards.iter().filter(|(_, card)| card.mirror_port.is_some()).map(|(node, _)| *node),
-        );
-        let target = match replication.filter(|wanted| wanted.copies > 1) {
-            Some(wanted) if able.contains(&node) => {
-                let min_copies = wanted.min_copies.min(able.len().try_into().unwrap_or(u8::MAX));
-                self.report.notices.extend((min_copies < wanted.min_copies).then(|| format!("volume {reference} now has --min-copies {min_copies}, because there are too few nodes")));
-                Target::Replicated(name.clone(), Replication { min_copies, ..wanted })
-            }
-            wanted => {
-                self.report.notices.extend(wanted.map(|_| format!("volume {reference} is no longer replicated, because its node cannot do that")));
-                Target::Plain(copy.clone().into())
-            }
-        };
-        if !volumes.find_volume(&name).await?.as_ref().is_some_and(is_there) {
-            let is_replicated = matches!(target, Target::Replicated(..));
-            match self
-                .unpack(node, content.clone(), Destination::Volume(reference.clone(), target))
-                .await
-            {
-                // The new disk may be too small for the image, and restic 0.14 fills the holes of sparse files.
-                Err(error) if is_replicated && error.code() == "no_space" => {
-                    self.unpack(
-                        node,
-                        content,
-                        Destination::Volume(reference.clone(), Target::Plain(copy.into())),
-                    )
-                    .await?;
-                    self.report.notices.push(format!("volume {reference} is no longer replicated; run `starling volume update --copies` with another size: {}", error.one_line()));
-                }
-                result => result?,
-            }
-        }
-        volumes.await_volume_within(&name, VISIBLE_WITHIN, is_there).await;
-        self.report.volumes.push(reference);
-        volumes.find_volume(&name).await?.filter(is_there).map(drop).ok_or_else(|| {
-            failed("a node has not reported its restored volume").hint("run the restore again")
-        })
-    }
-
-    async fn one_volume(
-        &mut self,
-        manifest: &Manifest,
-        wanted: VolumeRestore,
-    ) -> Result<(), ServiceError> {
-        let (volumes, (item, content)) = (self.backups.volumes.clone(), select(manifest, &wanted)?);
-        let text = wanted.new_name.as_ref().unwrap_or(&wanted.name);
-        let name = volumes
-            .changeable(&self.principal, text)
-            .await
-            .map_err(|error| error.hint("name the new volume with --as NAME"))?;
-        let has_data = |volume: &VolumeView| {
-            volume.replication.is_some()
-                || volume.copies.iter().any(|copy| copy.state != CopyRole::Diverged)
-        };
-        let existing = volumes.find_volume(&name).await?;
-        if let Some(volume) = existing.as_ref().filter(|volume| has_data(volume)) {
-            return self.existing_volume(&name, volume, &wanted, content).await;
-        } else if existing.is_none_or(|volume| volume.anonymous) {
-            volumes
-                .unused_name(&self.principal, text)
-                .await
-                .map_err(|error| error.hint("name the new volume with --as NAME"))?;
-        }
-        let node = match &wanted.node {
-            Some(node) => volumes.holder_named(node).await?,
-            None => Some(item.node)
-                .filter(|node| self.cards.contains_key(node))
-                .unwrap_or(self.backups.agent.facts.node),
-        };
-        let replication =
-            if let Source::Volume { replication, .. } = item.source { replication } else { None };
-        self.new_volume(
-            node,
-            VolumeCopy::new(&node, &name.1, wall_now()).in_namespace(&name.0, 0),
-            replication,
-            content,
-        )
-        .await?;
-        volumes.edit_settings(&self.principal, &name, |settings| settings.declared = true).await?;
-        self.await_mount(&name).await
-    }
-
-    async fn existing_volume(
-        &mut self,
-        name: &Name,
-        volume: &VolumeView,
-        wanted: &VolumeRestore,
-        content: Content,
-    ) -> Result<(), ServiceError> {
-        let (volumes, node) = (self.backups.volumes.clone(), wanted.node.as_deref());
-        if !wanted.replace && volume.copies.iter().all(|copy| copy.state != CopyRole::Missing) {
-            let complaint =
-                Complaint::new("name_taken", format!("volume {} exists", volume.reference()));
-            return Err(ServiceError::conflict(complaint.hint(
-                "restore it beside that with --as NAME, or stop its jobs and add --replace",
-            )));
-        }
-        let (node, id) = match volumes.mirror(name).await? {
-            Some(mirror) => (volumes.refill_node(volume, node).await?, mirror.id),
-            None => volumes
-                .one_copy(volume, node, "--node")
-                .await
-                .map(|copy| (copy.node_id, copy.key()))?,
-        };
-        let unpacked = self
-            .unpack(
-                node,
-                content,
-                Destination::Volume(
-                    volume.reference(),
-                    Target::Existing { id, replace: wanted.replace },
-                ),
-            )
-            .await;
-        unpacked.map_err(|error| if error.code() == "unreachable_node" { error.hint("wait for it, or stop the volume's jobs and run `starling volume abandon` first") } else { error })?;
-        volumes
-            .await_volume(name, |now| {
-                now.copies.iter().all(|copy| {
-                    copy.key() != id || (copy.mirror.is_none() && copy.state == CopyRole::Current)
-                })
-            })
-            .await;
-        self.report.volumes.push(volume.reference());
-        self.await_mount(name).await
-    }
-
-    async fn await_mount(&mut self, name: &Name) -> Result<(), ServiceError> {
-        if self.backups.volumes.mirror(name).await?.is_some() {
-            self.report.notices.extend(self.backups.volumes.await_healthy(name, false).await?);
-        }
-        Ok(())
-    }
-}
-
-fn select<'a>(
-    manifest: &'a Manifest,
-    wanted: &VolumeRestore,
-) -> Result<(&'a Item, Content), ServiceError> {
-    let name = wanted.name.strip_prefix("default/").unwrap_or(&wanted.name);
-    let is_meant = |item: &&Item| {
-        !matches!(item.source, Source::Image { .. })
-            && Path::new(&item.source.name()) == Path::new(name)
-            && wanted.from.as_ref().is_none_or(|from| from == manifest.node_name(&item.node))
-    };
-    let found = Vec::from_iter(manifest.items.iter().filter(is_meant));
-    if found.len() > 1 {
-        let nodes =
-            Vec::from_iter(found.iter().map(|item| manifest.node_name(&item.node))).join(", ");
-        return Err(ServiceError::conflict(
-            Complaint::new("ambiguous", format!("the backup has copies of {name} from {nodes}"))
-                .hint("choose one with --from NODE"),
-        ));
-    }
-    found
-        .first()
-        .and_then(|item| Some((*item, item.content()?.clone())))
-        .ok_or_else(|| no_data(name))
 }

@@ -10,6 +10,7 @@ use gossip_core::spec::{JobSpec, Program};
 use gossip_core::volume::anonymous_owner;
 use starling_api::frameworks::document::KINDS;
 use starling_api::frameworks::kubernetes::COMPLETIONS_ANNOTATION;
+use starling_api::frameworks::kubernetes::applied::SPEC_LABEL;
 use starling_api::volumes::backups::RestoreReport;
 use starling_core::effect::JobEdit;
 
@@ -37,10 +38,10 @@ pub(super) async fn stage(
         .iter()
         .filter(|job| job.last != job.origin)
         .map(|job| (job.last.to_string(), job.origin.to_string()));
-    let ids = Vec::from_iter(
-        nodes.successors.iter().map(|(old, new)| (old.to_string(), new.to_string())).chain(jobs),
-    );
-    let rename = |text: String| ids.iter().fold(text, |text, (old, new)| text.replace(old, new));
+    let ids = Vec::from_iter(jobs);
+    let rename = |text: String| {
+        ids.iter().fold(nodes.rename(manifest, &text), |text, (old, new)| text.replace(old, new))
+    };
     for (mut name, value) in manifest.objects.iter().cloned() {
         let kind = restorable_kind(&name)
             .ok_or_else(|| failed(format!("this version cannot restore {name}")))?;
@@ -110,6 +111,16 @@ fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
             !other.is_over && other.spec.name == *name && other.spec.namespace == job.spec.namespace
         })
     });
+    spec.tasks_mut().for_each(|task| task.attached = false);
+    relocate(manifest, nodes, job, &mut spec);
+    spec
+}
+
+/// Ties a job to the successors of its nodes.
+pub(super) fn relocate(manifest: &Manifest, nodes: &NodeMap, job: &Job, spec: &mut JobSpec) {
+    spec.labels
+        .entry(SPEC_LABEL.to_owned())
+        .and_modify(|applied| *applied = nodes.rename(manifest, applied));
     for group in &mut spec.groups {
         for constraint in &mut group.constraints {
             *constraint =
@@ -126,17 +137,17 @@ fn adapt(manifest: &Manifest, nodes: &NodeMap, job: &Job) -> JobSpec {
         }
     }
     for task in spec.tasks_mut() {
-        task.attached = false;
         if let Program::Container(container) = &mut task.run {
             // Where a path was not restored, its shipped copy serves until the next `up`.
-            if let Some(live) = &mut container.live_paths {
+            if let Some(live) = container.live_paths.as_mut().filter(|live| {
+                manifest.nodes.contains_key(&live.node) || !nodes.cards.contains_key(&live.node)
+            }) {
                 live.sources.retain(|_, path| is_restored(manifest, live.node, path));
                 live.node = nodes.get(&live.node);
             }
             container.live_paths.take_if(|live| live.sources.is_empty());
         }
     }
-    spec
 }
 
 fn is_restored(manifest: &Manifest, node: NodeId, wanted: &str) -> bool {
@@ -170,11 +181,15 @@ fn missing_data(manifest: &Manifest, job: &Job) -> Option<String> {
         .find(|item| item.content().is_none())
         .map(|item| item.source.to_string())
         .or_else(|| has_unrecorded_volumes(&job.spec).then(|| "an anonymous volume".to_owned()));
+    volume.or_else(|| missing_path(manifest, job))
+}
+
+pub(super) fn missing_path(manifest: &Manifest, job: &Job) -> Option<String> {
     let is_missing = |(path, is_written): &(&str, bool)| {
         covering(manifest, job, path)
             .map(|item| item.content().is_none())
             .max()
             .unwrap_or_else(|| !is_replaceable(path, *is_written))
     };
-    volume.or_else(|| job.spec.binds().find(is_missing).map(|(path, _)| path.to_owned()))
+    job.spec.binds().find(is_missing).map(|(path, _)| path.to_owned())
 }

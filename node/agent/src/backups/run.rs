@@ -1,18 +1,18 @@
 //! Coordinates one backup of the whole cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use data_encoding::BASE64;
 use futures::StreamExt as _;
 use gossip_core::id::NodeId;
-use starling_api::volumes::backups::{
-    BackupReport, BackupSettings, BackupState, BackupSummary, Repository,
-};
+use starling_api::volumes::backups::{BackupReport, BackupSettings, BackupState, BackupSummary};
 
-use super::catalog::{self, Catalog};
-use super::manifest::{Item, Manifest, Outcome};
+use super::catalog;
+use super::manifest::{DELETED, DataId, Item, Manifest, Outcome};
 use super::operation::{Call, Progress};
-use super::restic::Restic;
+use super::repository::{Depth, Repository, Sweep};
+use super::restic_errors::NO_SPACE;
 use super::{Backups, Configured, capture, cause, failed, inventory, status};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
@@ -21,10 +21,13 @@ use crate::host::clock::wall_now;
 
 /// They share the repository's link and disk.
 const NODES_AT_ONCE: usize = 4;
+/// `configure` waits this long, and as long again for the pause.
+const ESTIMATE_WITHIN: Duration = Duration::from_secs(30);
 
 impl Backups {
     /// Has the coordinator run a backup now.
     pub(crate) async fn run(&self, principal: &Principal) -> Result<ByteStream, ServiceError> {
+        super::refuse_in_drill(&self.agent, "writes nothing to the repository").await?;
         self.configured().await?;
         let node = self.agent.store.look(|core, _| status::coordinator(core)).await?;
         self.agent.audit(principal, "run_backup", "");
@@ -54,8 +57,7 @@ impl Backups {
             }
             Ok((report, not_expired)) => (
                 Ok(report),
-                not_expired
-                    .map(|why| format!("is complete, but expired ones were not deleted (a stale lock expires after 30 minutes): {why}")),
+                not_expired.map(|why| format!("is complete, but its maintenance failed: {why}")),
             ),
             Err(error) => {
                 let complaint = error.complaint();
@@ -74,50 +76,66 @@ impl Backups {
         result
     }
 
-    /// Also returns why the retention failed.
+    /// Also returns why the check or the retention failed.
     async fn back_up(
         &self,
         configured: &Configured,
         progress: &Progress,
     ) -> Result<(BackupReport, Option<String>), ServiceError> {
-        let (id, cluster) =
-            (format!("{:012x}", rand::random::<u64>() >> 16), self.agent.facts.cluster.to_string());
-        let mut summary =
-            BackupSummary { id, time: wall_now(), cluster, state: BackupState::Complete };
-        let restic = Restic::new(&self.agent, &configured.site()).await?;
-        progress.say("opening the repository".to_owned());
-
-        let (catalog, _, images) =
-            tokio::try_join!(Catalog::read(&restic), restic.unlock(), self.images.list_images())?;
-        let (catalog, mut manifest) =
-            (catalog.of_cluster(&summary.cluster), self.desired_state(&configured.settings).await?);
-        inventory::add_images(&mut manifest, self.agent.facts.node, images, &catalog.images());
-
-        let mut planned = BTreeMap::<NodeId, Vec<&mut Item>>::new();
-        manifest
-            .items
-            .iter_mut()
-            .filter(|item| matches!(item.outcome, Outcome::Planned))
-            .for_each(|item| planned.entry(item.node).or_default().push(item));
-        let captures = Vec::from_iter(
-            planned
-                .into_iter()
-                .map(|of_node| self.capture(configured, &summary, of_node, progress)),
+        let repository = Repository::open_to_write(self, configured.site(), progress).await?;
+        let summary = BackupSummary {
+            id: format!("{:012x}", rand::random::<u64>() >> 16),
+            time: wall_now(),
+            cluster: repository.cluster.clone(),
+            state: BackupState::Complete,
+            restored_from: repository.origin.ancestors.clone(),
+            damaged: false,
+            last_copy_of: Vec::new(),
+        };
+        let (parents, images) = (repository.parents().await, self.images.list_images().await?);
+        let mut manifest = self.desired_state(&configured.settings).await?;
+        manifest.verify_schedule.clone_from(&repository.health.verify_schedule);
+        inventory::add_images(
+            &mut manifest,
+            self.agent.facts.node,
+            images,
+            &repository.catalog.images(&summary.cluster),
         );
-        futures::stream::iter(captures).buffer_unordered(NODES_AT_ONCE).count().await;
+        let mut run =
+            Run { backups: self, configured, progress, repository, summary, manifest, parents };
+        let result = run.steps().await;
+        run.repository.close().await;
+        result.map(|failure| (run.manifest.report(run.summary), failure))
+    }
 
-        if !manifest.report(summary.clone()).failures.is_empty() {
-            summary.state = BackupState::Partial;
-        }
-        catalog::publish(&restic, &summary, &manifest, progress).await?;
-        let (keep, mut not_expired) = (configured.settings.keep, None);
-        if catalog.backups().len() >= keep.last.max(1) as usize {
-            not_expired = catalog::expire(&restic, &summary, keep, progress).await.err().map(cause);
-            not_expired
-                .iter()
-                .for_each(|why| progress.say(format!("cannot delete expired backups: {why}")));
-        }
-        Ok((manifest.report(summary), not_expired))
+    /// The data that is too busy for the pause, as far as its nodes find that out in time.
+    pub(super) async fn too_slow(
+        &self,
+        configured: &Configured,
+    ) -> Result<Vec<String>, ServiceError> {
+        let excluded = configured.settings.exclude.clone();
+        let mut items =
+            self.agent.store.read(move |reader| inventory::take(reader, &excluded).0.items).await?;
+        let limit = ESTIMATE_WITHIN
+            + Duration::from_millis(configured.settings.max_pause_ms).min(ESTIMATE_WITHIN);
+        let estimates = planned(&mut items).into_iter().map(|(node, items)| {
+            tokio::time::timeout(
+                limit,
+                self.call::<Vec<String>>(
+                    node,
+                    Call::Estimate(request(configured, &items)),
+                    &Progress::NONE,
+                ),
+            )
+        });
+        let estimates = Vec::from_iter(estimates);
+        Ok(futures::future::join_all(estimates)
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flatten()
+            .collect())
     }
 
     async fn desired_state(&self, settings: &BackupSettings) -> Result<Manifest, ServiceError> {
@@ -132,7 +150,7 @@ impl Backups {
         let (mut manifest, values) =
             taken.ok_or_else(|| failed("this node is recovering its journal"))?;
         manifest.settings =
-            Some(BackupSettings { repository: Repository::default(), ..settings.clone() });
+            Some(BackupSettings { repository: Default::default(), ..settings.clone() });
         for value in values {
             let name = value.body.object.clone();
             match inventory::restorable_kind(&name)
@@ -147,25 +165,200 @@ impl Backups {
         }
         Ok(manifest)
     }
+}
 
-    async fn capture(
-        &self,
-        configured: &Configured,
-        summary: &BackupSummary,
-        (node, items): (NodeId, Vec<&mut Item>),
-        progress: &Progress,
-    ) {
-        let sources = items.iter().map(|item| item.source.clone()).collect();
-        let request = capture::Request {
-            site: configured.site(),
-            tags: catalog::tags(summary),
-            max_pause_ms: configured.settings.max_pause_ms,
-            sources,
+fn planned(items: &mut [Item]) -> BTreeMap<NodeId, Vec<&mut Item>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    items
+        .iter_mut()
+        .filter(|item| matches!(item.outcome, Outcome::Planned))
+        .for_each(|item| all.entry(item.node).or_default().push(item));
+    all
+}
+
+fn request(configured: &Configured, items: &[&mut Item]) -> capture::Request {
+    capture::Request {
+        site: configured.site(),
+        tags: Vec::new(),
+        max_pause_ms: configured.settings.max_pause_ms,
+        sources: items.iter().map(|item| item.source.clone()).collect(),
+        parents: BTreeMap::new(),
+    }
+}
+
+fn lacks_space(item: &Item) -> bool {
+    item.failure().is_some_and(|why| why.contains(NO_SPACE))
+}
+
+/// One backup.
+struct Run<'a> {
+    backups: &'a Backups,
+    configured: &'a Configured,
+    progress: &'a Progress,
+    repository: Repository<'a>,
+    summary: BackupSummary,
+    manifest: Manifest,
+    parents: BTreeMap<DataId, String>,
+}
+
+impl Run<'_> {
+    /// Returns why the maintenance failed. The check comes before the manifest, whose state is then true.
+    async fn steps(&mut self) -> Result<Option<String>, ServiceError> {
+        let plan = self.manifest.items.clone();
+        self.repository.keep_reserve().await;
+        self.capture().await;
+        if self.manifest.items.iter().any(lacks_space) {
+            self.make_room().await;
+            self.manifest
+                .items
+                .iter_mut()
+                .filter(|item| lacks_space(item))
+                .for_each(|item| item.outcome = Outcome::Planned);
+            self.capture().await;
+        }
+        let mut is_intact = self.repository.check(Depth::Structure).await.map_err(cause);
+        if is_intact == Ok(false)
+            && let Err(why) = self.heal(&plan).await.map_err(cause)
+        {
+            self.manifest.failures.push(format!("the repository is damaged: {why}"));
+            self.repository.health.damaged.insert(self.summary.id.clone());
+            is_intact = Err(why);
+        }
+        self.publish().await?;
+        let failure = match is_intact {
+            Ok(is_intact) => self.maintain(is_intact).await.err().map(cause),
+            Err(why) => Some(why),
         };
-        let outcomes = self
-            .call(node, Call::Capture(request), progress)
+        failure
+            .iter()
+            .for_each(|why| self.progress.say(format!("cannot maintain the repository: {why}")));
+        Ok(failure)
+    }
+
+    async fn capture(&mut self) {
+        let mut captures = Vec::new();
+        for (node, items) in planned(&mut self.manifest.items) {
+            let parent = |item: &&mut Item| {
+                Some((item.source.name(), self.parents.get(&item.data_id()?)?.clone()))
+            };
+            let (tags, parents) =
+                (catalog::tags(&self.summary), items.iter().filter_map(parent).collect());
+            let call = self.backups.call(
+                node,
+                Call::Capture(capture::Request {
+                    tags,
+                    parents,
+                    ..request(self.configured, &items)
+                }),
+                self.progress,
+            );
+            captures.push(async move {
+                let outcomes = call
+                    .await
+                    .unwrap_or_else(|error| vec![Outcome::Failed(cause(error)); items.len()]);
+                items.into_iter().zip(outcomes).for_each(|(item, outcome)| item.outcome = outcome);
+            });
+        }
+        futures::stream::iter(captures).buffer_unordered(NODES_AT_ONCE).count().await;
+    }
+
+    async fn make_room(&mut self) {
+        let reused = self.manifest.items.iter().filter_map(Item::snapshot);
+        self.repository.in_use = reused.map(str::to_owned).collect();
+        if let Err(error) =
+            self.repository.make_room(self.configured.settings.keep, Some(&self.summary.id)).await
+        {
+            self.progress.say(format!("cannot free space: {}", cause(error)));
+        }
+        self.parents.retain(|_, snapshot| self.repository.catalog.has(snapshot));
+    }
+
+    /// restic has not saved what its index listed. So it saves the data again after a repair.
+    async fn heal(&mut self, plan: &[Item]) -> Result<(), ServiceError> {
+        self.parents.clear();
+        // Only reading all data shows in which pack a damaged directory is.
+        for reads_all in [false, true] {
+            if reads_all {
+                self.repository.check(Depth::All).await?;
+            }
+            self.repository.repair().await?;
+            if self.manifest.items.iter().all(|item| item.failure().is_none())
+                && self.is_whole().await?
+            {
+                return Ok(());
+            }
+            self.progress.say("the repository has lost data; saving it again".to_owned());
+            self.manifest.items = plan.to_vec();
+            for item in &mut self.manifest.items {
+                if !self.repository.is_whole(Vec::from_iter(item.snapshot())).await? {
+                    item.outcome = Outcome::Planned;
+                }
+            }
+            self.capture().await;
+            if self.is_whole().await? {
+                return Ok(());
+            }
+        }
+        Err(failed("it also loses what is saved again; configure another one"))
+    }
+
+    async fn is_whole(&mut self) -> Result<bool, ServiceError> {
+        self.repository.reload().await?;
+        let contents = self.manifest.items.iter().filter_map(Item::content);
+        let snapshots = Vec::from_iter(
+            contents
+                .flat_map(|content| [content.snapshot.as_deref(), content.parent.as_deref()])
+                .flatten(),
+        );
+        self.repository.is_whole(snapshots).await
+    }
+
+    async fn publish(&mut self) -> Result<(), ServiceError> {
+        let is_deleted =
+            |item: &Item| matches!(&item.outcome, Outcome::Omitted(why) if why == DELETED);
+        self.manifest.items.retain(|item| !(item.source.is_definition() && is_deleted(item)));
+        let slow = self
+            .manifest
+            .items
+            .iter()
+            .filter(|item| item.failure().is_some_and(|why| why.contains(capture::TOO_SLOW)));
+        self.repository.health.slow = slow.map(|item| item.source.to_string()).collect();
+        if !self.manifest.report(self.summary.clone()).failures.is_empty() {
+            self.summary.state = BackupState::Partial;
+        }
+        if let Err(error) =
+            catalog::publish(&self.repository.restic, &self.summary, &self.manifest, self.progress)
+                .await
+        {
+            let complaint = error.complaint();
+            if !complaint.one_line().contains(NO_SPACE) {
+                return Err(ServiceError::conflict(complaint));
+            }
+            self.make_room().await;
+            catalog::publish(&self.repository.restic, &self.summary, &self.manifest, self.progress)
+                .await?;
+        }
+        self.backups
+            .known_items
+            .lock()
+            .insert(self.summary.id.clone(), self.manifest.items.clone().into());
+        self.repository.in_use.clear();
+        Ok(())
+    }
+
+    async fn maintain(&mut self, is_intact: bool) -> Result<(), ServiceError> {
+        self.repository.reload().await?;
+        if self.repository.may_be_pruned() {
+            return Ok(());
+        }
+        if !is_intact {
+            self.repository.assess().await?;
+        }
+        let is_routine = is_intact && !self.manifest.items.iter().any(lacks_space);
+        let sweep = if is_routine { Sweep::Routine } else { Sweep::Thorough };
+        self.repository
+            .expire(self.configured.settings.keep, Some(&self.summary.id), sweep)
             .await
-            .unwrap_or_else(|error| vec![Outcome::Failed(cause(error)); items.len()]);
-        items.into_iter().zip(outcomes).for_each(|(item, outcome)| item.outcome = outcome);
+            .map(drop)
     }
 }

@@ -10,12 +10,14 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use starling_api::times::timestamp;
-use starling_api::volumes::backups::BackupStatus;
+use starling_api::volumes::backups::{BackupStatus, LastBackup};
 use starling_core::Core;
 use starling_core::effect::Ack;
 use starling_core::problems::{Code, Condition};
 
 use super::operation::Progress;
+use super::repository::health::Health;
+use super::restic_errors::{NO_SPACE, NO_SPACE_HINT};
 use super::{Backups, Configured};
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
@@ -80,17 +82,36 @@ pub(super) fn coordinator(core: &Core) -> NodeId {
     let is_present = |node: &NodeId| core.state().node(node).is_some() && !core.is_given_up(node);
     let can_finish =
         |node: &NodeId| !core.node_conditions(node).any(NodeCondition::is_disk_failure);
-    let bound = running.filter(can_finish).into_iter().chain(home).filter(is_present);
+    // The coordinator's clock dates the backup.
+    let has_time = |node: &NodeId| {
+        core.node_conditions(node).all(|condition| condition != NodeCondition::ClockSkew)
+            || core.state().nodes().any(|(other, _)| core.predates_settings(other))
+    };
+    let bound =
+        running.filter(can_finish).into_iter().chain(home.filter(has_time)).filter(is_present);
     bound.chain(core.role_candidates(|card| card.level >= RETENTION)).next().unwrap_or(core.me())
 }
 
 pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {
-    let Some(status) = Status::of(core) else { return BackupStatus::default() };
+    let restored = core.state().restore_origin().and_then(|origin| origin.ancestors.first());
+    let (restored_from, drill) = (
+        restored.map(|from| LastBackup { id: from.id.clone(), time: from.time }),
+        core.state().is_drill(),
+    );
+    let Some(status) = Status::of(core) else {
+        return BackupStatus { restored_from, drill, ..BackupStatus::default() };
+    };
+    let health = Health::of(core);
     let stalled = status.running.filter(|node| core.is_lost(node) || core.state().is_out(node));
     let unreachable = |node| format!("has not ended, and {} is unreachable", core.node_name(&node));
     BackupStatus {
         configured: true,
-        next: status.due(now),
+        next: status.due(now).filter(|_| !drill),
+        damage: health.damage_warning(),
+        verified: health.verified.map(|time| time.0),
+        volumes: health.volumes,
+        restored_from,
+        drill,
         running: status.running.filter(|_| stalled.is_none()).map(|node| core.node_name(&node)),
         last_complete: status.last_complete.map(|time| time.0),
         problem: stalled
@@ -102,20 +123,35 @@ pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {
 }
 
 pub(crate) fn conditions(core: &Core, now: WallTime) -> Vec<Condition> {
-    let BackupStatus { last_complete, next, problem, .. } = report(core, now);
+    let BackupStatus { configured, drill, last_complete, next, problem, .. } = report(core, now);
     let last = last_complete.map_or_else(
         || "there is no complete one".to_owned(),
         |time| format!("the last complete one is from {}", timestamp(WallTime(time))),
     );
     let of = |code, what: String| {
-        let (cause, hint) = (format!("{what}; {last}"), "`starling backup run` tries again");
+        let hint = if what.contains(NO_SPACE) {
+            NO_SPACE_HINT
+        } else {
+            "`starling backup run` tries again"
+        };
+        let cause = format!("{what}; {last}");
         Condition::new(code, "backups", cause.clone(), hint)
             .with_warning(format!("{cause}; {hint}"))
     };
     let late = next.filter(|due| now.0 > due + OVERDUE_AFTER_MS).map(WallTime).map(|due| {
         of(Code::BackupLate, format!("a backup is overdue since {}", timestamp(due))).since(due)
     });
-    problem.map(|problem| of(Code::BackupFailed, problem)).into_iter().chain(late).collect()
+    let drill = drill.then(|| {
+        Condition::of_warning(Code::Drill, "cluster", super::drill::NOTICE.to_owned(), "")
+    });
+    let found = configured.then(|| Health::of(core).conditions()).into_iter().flatten();
+    problem
+        .map(|problem| of(Code::BackupFailed, problem))
+        .into_iter()
+        .chain(late)
+        .chain(found)
+        .chain(drill)
+        .collect()
 }
 
 pub(super) async fn stage(
@@ -170,14 +206,34 @@ pub(super) async fn note_end(agent: &Agent, complete: Option<WallTime>, problem:
     .await;
 }
 
-/// Starts the backups that are due, until the agent stops.
+pub(super) async fn note_problem(agent: &Agent, problem: String) {
+    let problem = Some(crate::host::launch::naming::short(&problem));
+    edit(agent, move |old| Status { problem: old.problem.or(problem.clone()), ..old }).await;
+}
+
+/// `started` is this agent's last check, which a full journal may not have recorded.
+fn is_check_due(core: &Core, now: WallTime, started: u64) -> bool {
+    let (health, status) = (Health::of(core), Status::of(core).unwrap_or_default());
+    let since = health.verify_started.max(started);
+    let next = |cron| Schedule::new(cron, None).next(WallTime(since));
+    health
+        .verify_cron(status.schedule.is_some())
+        .and_then(next)
+        .is_some_and(|next| next <= now || since > now.0 + RETRY_AFTER_MS)
+}
+
+/// Starts the backups and the checks that are due, until the agent stops.
 pub(crate) async fn schedule(backups: Backups) -> Result<(), Gone> {
     let (agent, began, mut own_start) = (&backups.agent, std::time::Instant::now(), 0);
-    let mut changes = agent.store.changes();
+    let (mut changes, mut own_check) = (agent.store.changes(), 0);
     loop {
         let idle = backups.coordinating.try_lock().ok();
-        let (status, coordinator) =
-            agent.store.look(|core, _| (Status::of(core), coordinator(core))).await?;
+        let (status, coordinator) = agent
+            .store
+            .look(|core, _| {
+                (Status::of(core).filter(|_| !core.state().is_drill()), coordinator(core))
+            })
+            .await?;
         match status {
             None => {
                 drop(idle);
@@ -196,6 +252,15 @@ pub(crate) async fn schedule(backups: Backups) -> Result<(), Gone> {
                 {
                     own_start = now.0;
                     let _recorded = backups.coordinate(&Progress::NONE).await;
+                }
+                if began.elapsed() >= FIRST_CHECK_AFTER
+                    && agent
+                        .store
+                        .look(move |core, now| is_check_due(core, now.wall, own_check))
+                        .await?
+                {
+                    own_check = wall_now().0;
+                    Box::pin(backups.verify_next_part()).await;
                 }
             }
         }

@@ -9,17 +9,19 @@ use std::path::{Path, PathBuf};
 use gossip_core::container::Use;
 use runtime::image::{Digest, LoadOptions, Reference};
 use runtime::volume::RootMetadata;
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, ResolveFlags};
 use serde::{Deserialize, Serialize};
+use starling_api::types::Complaint;
 
 use super::manifest::{Content, FILE, IMAGE_FILE};
 use super::operation::Progress;
 use super::restic::{Restic, Site, path_of};
 use super::{Backups, blocking, failed};
-use crate::error::{Gone, ServiceError};
+use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::clock::wall_now;
-use crate::host::grants::resolve;
+use crate::host::grants::{Grants, resolve};
 use crate::images::in_store;
+use crate::volumes::directories;
 use crate::volumes::fill::{self, Fill, Target};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,6 +29,36 @@ pub(super) enum Destination {
     Volume(String, Target),
     Path(String),
     Image(Digest, Vec<Reference>),
+    /// One file or directory, by its relative path.
+    Part(Root, String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Root {
+    Volume(u64),
+    Path(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Location {
+    /// Whether other machines may have the same files.
+    pub(super) is_shared: bool,
+    pub(super) exists: bool,
+}
+
+impl Location {
+    /// Blocks.
+    pub(super) fn of(path: &Path) -> io::Result<Self> {
+        // NFS, CIFS, SMB2, Ceph, 9p and FUSE.
+        const SHARED: [i128; 6] =
+            [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x6573_5546];
+        let nearest =
+            path.ancestors().find(|above| above.exists()).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Self {
+            is_shared: SHARED.contains(&rustix::fs::statfs(nearest)?.f_type.into()),
+            exists: nearest == path,
+        })
+    }
 }
 
 /// Returns the notices. `user` is set if the request came from a user of this host.
@@ -38,7 +70,35 @@ pub(super) async fn run(
     progress: &Progress,
 ) -> Result<Vec<String>, ServiceError> {
     let (restic, node) = (Restic::new(&backups.agent, site).await?, &backups.agent.facts.name);
+    let allowed = async |path: &str| {
+        let real = resolve(path.as_ref());
+        match backups.allows(user, &real.to_string_lossy(), Use::Write).await? {
+            true => Ok(real),
+            false => Err(crate::jobs::grants::denial("the restore", path, node)),
+        }
+    };
     match destination {
+        Destination::Part(root, inner) => {
+            let root = match root {
+                Root::Volume(id) => directories::open(&backups.volumes, id).await?.into(),
+                Root::Path(path) => open_directory(&allowed(&path).await?)
+                    .map_err(|error| failed(format!("cannot open {path} on {node}: {error}")))?,
+            };
+            let (label, path) = (format!("restoring {inner} on {node}"), PathBuf::from(&inner));
+            let files = files(
+                backups,
+                restic,
+                (Content { root: None, ..content }, Some(inner.clone())),
+                label,
+                progress,
+            );
+            let aside = tokio::task::spawn_blocking(move || place_part(&root, &path, files))
+                .await
+                .map_err(|_cancelled| Gone)??;
+            Ok(Vec::from_iter(
+                aside.map(|aside| format!("what was at {inner} is now at {}", aside.display())),
+            ))
+        }
         Destination::Volume(name, target) => {
             Box::pin(fill::fill(
                 &backups.volumes,
@@ -46,7 +106,7 @@ pub(super) async fn run(
                 files(
                     backups,
                     restic,
-                    content,
+                    (content, None),
                     format!("restoring volume {name} on {node}"),
                     progress,
                 ),
@@ -54,13 +114,17 @@ pub(super) async fn run(
             .await
         }
         Destination::Path(path) => {
-            let (real, is_file) = (resolve(path.as_ref()), content.root.is_none());
-            if !backups.allows(user, &real.to_string_lossy(), Use::Write).await? {
-                return Err(crate::jobs::grants::denial("the restore", &path, node));
-            }
+            let (real, is_file) = (allowed(&path).await?, content.root.is_none());
+            let (grants, named) = (Grants::of(&backups.agent.facts.data), path.clone());
+            blocking(move || user.map_or(Ok(()), |uid| grants.allow_backups(uid, &named))).await?;
             let ancestors = content.ancestors.clone();
-            let files =
-                files(backups, restic, content, format!("restoring {path} on {node}"), progress);
+            let files = files(
+                backups,
+                restic,
+                (content, None),
+                format!("restoring {path} on {node}"),
+                progress,
+            );
             let aside = blocking(move || place(&real, is_file, &ancestors, files))
                 .await
                 .map_err(|error| error.because(format!("while restoring {path} on {node}")))?;
@@ -83,7 +147,7 @@ pub(super) async fn run(
 fn files(
     backups: &Backups,
     restic: Restic,
-    content: Content,
+    (content, only): (Content, Option<String>),
     label: String,
     progress: &Progress,
 ) -> Fill {
@@ -91,7 +155,9 @@ fn files(
     Box::new(move |root: BorrowedFd<'_>| {
         let restored = progress.while_attended(async {
             match &content.snapshot {
-                Some(snapshot) => restic.restore(snapshot, root, &label, &progress).await,
+                Some(snapshot) => {
+                    restic.restore((snapshot, only.as_deref()), root, &label, &progress).await
+                }
                 None => Ok(()),
             }
         });
@@ -158,12 +224,101 @@ fn place(
         .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
         .tempdir_in(&within)?;
     fill(&above.join(staged.path().file_name().unwrap_or_default()))?;
+    if is_file && is_same_file(&staged.path().join(FILE), &target) {
+        return Ok(None);
+    }
     let is_taken =
         fs::remove_dir(&target).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
-    let aside = is_taken.then(|| format!("{}.before-restore-{}", name.display(), wall_now().0));
+    let aside = is_taken.then(|| aside_name(name));
     aside.iter().try_for_each(|aside| fs::rename(&target, within.join(aside)))?;
     fs::rename(if is_file { staged.path().join(FILE) } else { staged.path().to_owned() }, target)?;
     parent.sync_all().map(|()| aside.map(|aside| above.join(aside)))
+}
+
+fn aside_name(name: &std::ffi::OsStr) -> String {
+    let name = name.to_string_lossy();
+    format!("{}.before-restore-{}", &name[..name.floor_char_boundary(200)], wall_now().0)
+}
+
+/// Only small files are compared, such as a Compose file that was checked out again.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let read = |path: &Path| {
+        path.symlink_metadata()
+            .ok()
+            .filter(|found| found.is_file() && found.len() <= 1 << 20)
+            .and_then(|_| fs::read(path).ok())
+    };
+    read(one).is_some_and(|content| Some(content) == read(other))
+}
+
+/// Returns where it has moved what was there. Blocks.
+///
+/// Tasks may be running in `root`. So restic writes beside it, and no link below it is followed.
+fn place_part(root: &File, path: &Path, files: Fill) -> Result<Option<PathBuf>, ServiceError> {
+    let above = File::open(format!("{}/..", path_of(root.as_fd()))).map_err(failed)?;
+    if above.metadata().map_err(failed)?.dev() != root.metadata().map_err(failed)?.dev() {
+        return Err(failed("its directory is a mount point")
+            .hint("restore it with --as NAME, and copy the file from there"));
+    }
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let directory = tempfile::Builder::new()
+        .prefix(".scratch-")
+        .permissions(private)
+        .tempdir_in(path_of(above.as_fd()))
+        .map_err(failed)?;
+    let staged = File::open(directory.path()).map_err(failed)?;
+    files(staged.as_fd())?;
+    let parent = |root: &File, path: &Path| {
+        let (flags, rule) = (
+            OFlags::CLOEXEC | OFlags::DIRECTORY,
+            ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH,
+        );
+        rustix::fs::openat2(
+            root,
+            Path::new(".").join(path.parent().unwrap_or(path)),
+            flags,
+            Mode::empty(),
+            rule,
+        )
+    };
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_owned();
+    let has = |root: &File, path: &Path| {
+        parent(root, path)
+            .and_then(|above| rustix::fs::statat(above, name(path), AtFlags::SYMLINK_NOFOLLOW))
+            .is_ok()
+    };
+    if !has(&staged, path) {
+        let complaint =
+            Complaint::new("no_such_file", format!("the backup does not have {}", path.display()));
+        return Err(ServiceError::new(
+            ErrorKind::NotFound,
+            complaint.hint("give its path in the volume, or the id of an earlier backup"),
+        ));
+    }
+    // Directories above it that were deleted return with it.
+    let path = path
+        .ancestors()
+        .find(|own| parent(root, own).err() != Some(rustix::io::Errno::NOENT))
+        .unwrap_or(path);
+    let swap = || {
+        let (from, to, own) = (parent(&staged, path)?, parent(root, path)?, name(path));
+        let aside = has(root, path).then(|| aside_name(&own));
+        rustix::fs::renameat_with(
+            from,
+            &own,
+            &to,
+            aside.as_ref().map_or(&*own, AsRef::as_ref),
+            RenameFlags::NOREPLACE,
+        )?;
+        aside.iter().try_for_each(|aside| {
+            rustix::fs::renameat_with(&to, aside, &to, &own, RenameFlags::EXCHANGE)
+        })?;
+        rustix::fs::fsync(to).map(|()| aside.map(|aside| path.with_file_name(aside)))
+    };
+    swap().map_err(|error| {
+        failed(format!("cannot put {} in its place: {error}", path.display()))
+            .hint("each part of its path must be a directory, not a link")
+    })
 }
 
 async fn load_image(

@@ -41,7 +41,7 @@ pub(super) fn build(
     let containers = Containers::new(&agent, &images, &jobs);
     let kubernetes = Kubernetes::new(&agent, &images, &jobs, &volumes, &network);
     let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);
-    let backups = Backups::new(&agent, &images, &volumes);
+    let backups = Backups::new(&agent, &images, &volumes, &network);
     let projects = Projects::new(
         &agent,
         &images,

@@ -139,6 +139,16 @@ impl Grants {
             .any(|grant| grant.allows(path, how))
     }
 
+    /// Lets backups read a path that no job may mount, if it needs a grant and the user can give it.
+    pub(crate) fn allow_backups(&self, uid: u32, path: &str) -> io::Result<()> {
+        let paths = self.review(uid, &[(path.to_owned(), Use::Read)]).unwrap_or_default();
+        let job = format!("backups of {path}");
+        if paths.is_empty() {
+            return Ok(());
+        }
+        self.put(&ContentHash::of(job.as_bytes()), &Grant { job, uid, is_kept: true, paths })
+    }
+
     /// The newest comes first.
     fn list(&self) -> Vec<(SystemTime, ContentHash)> {
         let entries = fs::read_dir(self.directory()).into_iter().flatten().flatten();

@@ -66,6 +66,13 @@ impl Syslog {
         self.agent.store.look(|core, _| core.state().value(&object())).await
     }
 
+    async fn in_effect(&self) -> Result<Option<Configured>, Gone> {
+        self.agent
+            .store
+            .look(|core, _| core.state().value(&object()).filter(|_| !core.state().is_drill()))
+            .await
+    }
+
     pub(crate) async fn settings(&self) -> Result<SyslogSettings, Gone> {
         Ok(self.configured().await?.map(|configured| configured.settings).unwrap_or_default())
     }
@@ -123,7 +130,7 @@ impl Syslog {
 
     async fn follow_settings(&self, positions: &mut Positions) -> Result<(), Gone> {
         // The subscription spans a change of the settings, so that no short task is missed.
-        let (mut starts, mut current) = (self.launcher.follow_starts(), self.configured().await?);
+        let (mut starts, mut current) = (self.launcher.follow_starts(), self.in_effect().await?);
         loop {
             *locked(&self.failure) = None;
             let forward = async {
@@ -143,7 +150,7 @@ impl Syslog {
     async fn changed(&self, current: Option<&Configured>) -> Result<Option<Configured>, Gone> {
         let mut changes = self.agent.store.changes();
         loop {
-            let next = self.configured().await?;
+            let next = self.in_effect().await?;
             if next.as_ref() != current {
                 return Ok(next);
             }

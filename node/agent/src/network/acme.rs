@@ -135,7 +135,10 @@ pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
         (manager.agent.store.changes(), BTreeMap::<String, Attempts>::new());
     let mut settings_before = None;
     while manager.hub.obstacle.is_none() {
-        let look = |core: &Core, _| (core.state().overlay_settings(), hosts(core));
+        let look = |core: &Core, _| {
+            let hosts = (!core.state().is_drill()).then(|| hosts(core));
+            (core.state().overlay_settings(), hosts.unwrap_or_default())
+        };
         let (settings, mut hosts) = manager.agent.store.look(look).await?;
         let is_idle = hosts.is_empty();
         hosts.retain(|_, (_, stored)| {

@@ -44,6 +44,8 @@ pub(super) struct Addresses {
     own: Standing,
     /// It has lost all of two or more peers, so another holder is likelier to serve.
     is_alone: bool,
+    /// They are the original cluster's.
+    is_drill: bool,
 }
 
 /// A node takes an address from one with a worse standing. Between equals it stays.
@@ -105,6 +107,7 @@ impl Addresses {
         Self {
             is_alone: lost > 1 && lost + 1 == state.nodes().count(),
             all: state.floating_addresses().map(members).collect(),
+            is_drill: state.is_drill(),
             own: state.node(&me).and_then(|card| Standing::of(core, &me, card)).unwrap_or_default(),
         }
     }
@@ -124,7 +127,7 @@ impl Addresses {
                     .all(|other| other >= self.own);
             Floating { address: *address, is_preferred, leaving }
         };
-        self.all.iter().map(wish).collect()
+        self.all.iter().filter(|_| !self.is_drill).map(wish).collect()
     }
 
     fn views(&self) -> Vec<AddressView> {
@@ -161,7 +164,7 @@ impl Addresses {
                 _ => None,
             }
         };
-        self.all.iter().filter_map(warning).collect()
+        self.all.iter().filter(|_| !self.is_drill).filter_map(warning).collect()
     }
 }
 
@@ -269,6 +272,14 @@ impl NetworkManager {
                 .await?;
         self.agent.audit(principal, "remove_address", &address.to_string());
         Ok(Accepted { name: address.to_string(), ..accepted })
+    }
+
+    /// The machine that answers for an address on any member's LAN.
+    pub(crate) async fn address_user(&self, address: Ipv4Addr) -> Result<Option<Mac>, Gone> {
+        Ok(self.probe_all(address).await?.into_iter().find_map(|answer| match answer {
+            AddressProbe::UsedBy(mac) => Some(Mac(mac)),
+            _ => None,
+        }))
     }
 
     /// The answers of the reachable members that could hold an address. Older agents give none.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use gossip_core::id::JobId;
+use gossip_core::origin::drill_obstacle;
 use runtime::net::RESOLV_CONF;
 use runtime::net::overlay::{DOMAIN, resolv_conf};
 use runtime::{Network, OverlayPort, Place};
@@ -29,7 +30,7 @@ struct Facts {
     number: Option<u16>,
     is_internal: bool,
     is_replicated: bool,
-    /// Whether a NetworkPolicy may apply. It must then not start with the bridge alone.
+    /// Whether a NetworkPolicy or a drill may restrict it. It must then not start with the bridge alone.
     is_restricted: bool,
 }
 
@@ -40,6 +41,11 @@ pub(crate) async fn provide(
     request: &mut runtime::Launch,
 ) -> Result<(), String> {
     let hub = &manager.hub;
+    let is_drill = is_drill(manager, launch.id.slot.job).await.map_err(|gone| gone.to_string())?;
+    if is_drill && let Some(why) = drill_obstacle(&launch.task, hub.obstacle.is_none()) {
+        return Err(why);
+    }
+
     let networking =
         launch.task.run.container().map(|it| it.networking.clone()).unwrap_or_default();
     let has_name_server = locked(&hub.seen).name_server.is_some();
@@ -62,10 +68,11 @@ pub(crate) async fn provide(
             number: core.allocations().get(&id).and_then(|it| it.claim.address),
             is_internal,
             is_replicated: core.state().spec_of(&id.slot.job).is_some(),
-            is_restricted: is_pod && super::policies::may_select(reader, core.state().spec(&hash)),
+            is_restricted: is_drill
+                || (is_pod && super::policies::may_select(reader, core.state().spec(&hash))),
         }
     };
-    if is_pod || !networking.is_default() {
+    if is_drill || is_pod || !networking.is_default() {
         wait_for_job(manager, launch.id.slot.job).await;
     }
     let facts = manager.agent.store.read(look).await.map_err(|gone| gone.to_string())?;
@@ -110,6 +117,18 @@ pub(crate) async fn provide(
         },
     }
     Ok(())
+}
+
+/// A node that has just joined learns of a drill before it learns of the drill's jobs.
+async fn is_drill(manager: &NetworkManager, job: JobId) -> Result<bool, Gone> {
+    let look = |core: &starling_core::Core, _| {
+        (core.state().is_drill(), core.state().jobs().next().is_some())
+    };
+    if let (is_drill, true) = manager.agent.store.look(look).await? {
+        return Ok(is_drill);
+    }
+    wait_for_job(manager, job).await;
+    Ok(manager.agent.store.look(look).await?.0)
 }
 
 /// An award can overtake replication, and the directory has only the jobs that this node knows.

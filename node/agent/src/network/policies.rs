@@ -45,7 +45,8 @@ pub(super) fn may_select(reader: Reader<'_>, job: Option<&JobSpec>) -> bool {
 pub(super) fn filter(reader: Reader<'_>, pods: &[Pod<'_>]) -> Filter {
     let open = reader.core.state().policies().filter(|(_, policy)| policy.open);
     let open_networks = open.flat_map(|(name, _)| networks(&Networking::default(), name)).collect();
-    let mut filter = Filter { open_networks, ..Filter::default() };
+    let mut filter =
+        Filter { open_networks, is_confined: reader.core.state().is_drill(), ..Filter::default() };
     if stored(reader).next().is_none() {
         return filter;
     }

@@ -82,9 +82,21 @@ impl Projects {
     ) -> Result<(), ServiceError> {
         // Docker Compose creates its containers in parallel.
         let _alone = self.recording.lock().await;
+        let local = principal
+            .host_user
+            .zip(home.directory.clone())
+            .filter(|_| home.node == self.agent.facts.node);
+        let (grants, files) = (Grants::of(&self.agent.facts.data), home.files.clone());
+        let find = move || {
+            local.map(|(uid, directory)| {
+                super::definitions::record(&grants, uid, &directory, &files)
+            })
+        };
+        let definitions = tokio::task::spawn_blocking(find).await.ok().flatten();
         self.agent
             .change_project(principal, (&project.namespace, &project.name), |record| {
-                record.note_up(home, data_paths)
+                record.note_up(home, data_paths);
+                definitions.iter().for_each(|found| record.definitions.clone_from(found));
             })
             .await
     }

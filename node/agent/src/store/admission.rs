@@ -371,6 +371,7 @@ impl<'a> Admission<'a> {
                 | Kind::AlertState
                 | Kind::Syslog
                 | Kind::Settings
+                | Kind::Origin
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -75,6 +75,9 @@ pub struct ProjectRecord {
     pub removed: BTreeSet<(JobId, u32)>,
     /// The paths of the home node that its services have written. Backups include them after `down` too.
     pub data_paths: BTreeSet<String>,
+    /// Its Compose files on the home node, and the files that go with them, for backups.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub definitions: BTreeSet<String>,
 }
 
 impl ProjectRecord {
@@ -86,9 +89,24 @@ impl ProjectRecord {
             || self.data_paths.union(paths).count() > Self::DATA_PATHS_MAX
         {
             self.data_paths.clear();
+            self.definitions.clear();
         }
         self.data_paths.extend(paths.iter().take(Self::DATA_PATHS_MAX).cloned());
         self.home = Some(home.clone());
+    }
+
+    /// A released agent has recorded only the Compose files.
+    pub fn definition_files(self) -> BTreeSet<String> {
+        match self.home {
+            Some(Home { directory: Some(directory), files, .. }) if self.definitions.is_empty() => {
+                let all = files
+                    .into_iter()
+                    .chain([directory.join(".env")])
+                    .filter(|path| path.is_absolute());
+                all.map(|path| path.to_string_lossy().into_owned()).collect()
+            }
+            _ => self.definitions,
+        }
     }
 
     pub fn name(namespace: &str, project: &str) -> Name {

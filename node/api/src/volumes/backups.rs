@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_core::moment::WallTime;
+use gossip_core::origin::Ancestor;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -123,11 +124,89 @@ pub struct BackupSettings {
     pub schedule: Option<String>,
     #[serde(default)]
     pub keep: Retention,
+    /// When a thirtieth of the repository's data is read: a cron expression, or `off`. The default is
+    /// daily if backups have a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_schedule: Option<String>,
     /// The longest that a task is paused.
     pub max_pause_ms: u64,
     /// The names of volumes, and absolute paths, to leave out.
     #[serde(default)]
     pub exclude: Vec<String>,
+}
+
+/// The settings without their secrets.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupSettingsView {
+    pub repository: String,
+    /// The node whose path the repository is.
+    pub node: Option<String>,
+    pub schedule: Option<String>,
+    pub verify_schedule: Option<String>,
+    pub keep: Retention,
+    pub max_pause_ms: u64,
+    pub exclude: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PruneRequest {
+    /// The backups to delete. Without any, the retention decides.
+    pub ids: Vec<String>,
+    /// Also delete the last good copy of some data.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PruneReport {
+    pub removed: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PromoteRequest {
+    /// Go on although the original cluster answers.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ReplaceRequest {
+    /// The node that takes over. The default is the least used one.
+    pub new: Option<String>,
+    /// The default is the configured one.
+    pub repository: Option<Repository>,
+    pub dry_run: bool,
+    /// Go on although some data has no backup.
+    pub accept_loss: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ReplaceReport {
+    pub old: String,
+    pub new: String,
+    pub data: Vec<ReplacedData>,
+    /// The jobs that were tied to the old node.
+    pub jobs: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+/// A volume or a path of the old node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplacedData {
+    pub name: String,
+    /// The node that gets it.
+    pub node: String,
+    /// Later changes are lost. Without a backup, all of it is.
+    pub backup: Option<LastBackup>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LastBackup {
+    pub id: String,
+    #[schemars(with = "u64")]
+    pub time: WallTime,
 }
 
 /// Selects a backup.
@@ -150,6 +229,12 @@ pub struct RestoreRequest {
     /// The volumes, paths and images that a whole restore leaves out. Jobs without their data are stopped.
     #[serde(default)]
     pub exclude: Vec<String>,
+    /// The restored cluster has no effect outside itself until it is promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
+    /// Become production although the original cluster answers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -164,6 +249,9 @@ pub struct VolumeRestore {
     pub node: Option<String>,
     /// The node whose copy is meant, if the backup has several.
     pub from: Option<String>,
+    /// Put only this file or directory back in its place. It is relative to `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -189,6 +277,16 @@ pub struct BackupSummary {
     pub time: WallTime,
     pub cluster: String,
     pub state: BackupState,
+    /// The backup that its cluster was restored from, followed by that one's ancestors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
+    pub restored_from: Vec<Ancestor>,
+    /// In a list: whether the last check found that it lacks data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// In a list: the data for whose sake it has not expired.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_copy_of: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -203,6 +301,9 @@ pub struct BackupReport {
     pub summary: BackupSummary,
     pub volumes: Vec<String>,
     pub directories: Vec<String>,
+    /// The Compose and env files.
+    #[serde(default)]
+    pub project_files: Vec<String>,
     /// What should be in it, and is not.
     pub failures: Vec<String>,
     /// What backups leave out.
@@ -213,6 +314,10 @@ pub struct BackupReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreReport {
     pub id: String,
+    /// That of the backup.
+    pub time: Option<WallTime>,
+    #[serde(default)]
+    pub drill: bool,
     pub volumes: Vec<String>,
     pub jobs: Vec<String>,
     /// Those of the jobs that were not started.
@@ -245,6 +350,18 @@ pub struct BackupStatus {
     /// Why the last backup is not complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+    /// When data of the repository was last read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<u64>,
+    /// The last good backup of each volume and directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, LastBackup>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<LastBackup>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
 }
 
 #[cfg(test)]

@@ -63,7 +63,10 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
     let Some(schedule) = &spec.schedule else { return };
     let next = schedule.next(now.wall).map(|next| next.0.saturating_sub(now.wall.0));
     let mut again = next.map_or(LOOK_AGAIN, Duration::from_millis).min(LOOK_AGAIN);
-    if let Some(due) = schedule.last(now.wall) {
+    let origin = view.cluster.state().restore_origin();
+    if let Some(due) =
+        schedule.last(now.wall).filter(|due| origin.is_none_or(|origin| origin.owns_run(*due)))
+    {
         let run = JobId::of_run(job, due);
         if view.cluster.state().job(&run).is_none() && !view.scheduler.drives().contains_key(&run) {
             let is_void = |run: &JobId| {

@@ -7,6 +7,8 @@ use std::cell::LazyCell;
 use gossip_core::constraint::Place;
 use gossip_core::container::architecture_of;
 use gossip_core::id::NodeId;
+use gossip_core::market::Decline;
+use gossip_core::origin::drill_obstacle;
 use gossip_core::spec::{GroupSpec, TaskSpec};
 
 use crate::view::View;
@@ -48,6 +50,13 @@ impl Candidate<'_> {
         let constraint = constraints.find_map(|rule| rule.against_on(place, architecture));
         constraint.or_else(affinity).or_else(platform).or_else(trust)
     }
+}
+
+/// Why this node does not run the group while the cluster is a drill.
+pub(crate) fn drill_refusal(view: View<'_>, group: &GroupSpec) -> Option<Decline> {
+    let has_filter = view.cluster.card().overlay.is_some();
+    let mut tasks = group.tasks.iter().filter(|_| view.cluster.state().is_drill());
+    tasks.find_map(|task| drill_obstacle(task, has_filter)).map(|reason| Decline::Unfit { reason })
 }
 
 /// Whether the node could run the group if it accepted work and ran nothing else.

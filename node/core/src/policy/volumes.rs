@@ -278,7 +278,7 @@ pub(crate) fn missing_reason(
     let volume = gossip_core::spec::reference(namespace, &held.copy.name);
     Some(format!(
         "volume {volume} is missing on {node}: {cause}; put DATA/run/volumes/{} back, refill it \
-         with `starling volume import {volume}`, or start empty with `starling volume abandon \
+         with `starling backup restore --volume {volume}` or `starling volume import {volume}`, or start empty with `starling volume abandon \
          {volume}`",
         held.directory
     ))
@@ -325,7 +325,7 @@ pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId, home: &NodeId) -> St
                 true => (
                     " and is unreachable",
                     format!(
-                        "to start without the data, run `starling volume abandon {volume}` or `starling node rm --force {name}`"
+                        "if it is gone, `starling node replace {name}` restores a backup; `starling volume abandon {volume}` or `starling node rm --force {name}` starts without the data"
                     ),
                 ),
                 false => {

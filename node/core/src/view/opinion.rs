@@ -8,7 +8,7 @@ use gossip_core::slot::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{network, quota, sizing, volumes};
+use crate::policy::{eligibility, network, quota, sizing, volumes};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,7 +44,9 @@ impl View<'_> {
                         .all(|(node, claim)| self.cluster.is_claim_lost(node, claim))
                 };
                 let open = group.indices().filter(|index| is_open(*index));
-                if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open) {
+                if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open)
+                    .or_else(|| eligibility::drill_refusal(self, group))
+                {
                     return Some(why);
                 }
                 let away = || self.bidding.away(now, job, &group.name, &generation);

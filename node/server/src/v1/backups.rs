@@ -5,11 +5,13 @@ use axum::extract::rejection::JsonRejection;
 use axum::response::Response;
 use axum::{Extension, Json};
 use starling_agent::error::{ErrorKind, ServiceError};
+use starling_agent::peer::http::Path;
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, BackupStatus, RestoreRequest,
+    BackupList, BackupQuery, BackupReport, BackupSettings, BackupSettingsView, BackupStatus,
+    PromoteRequest, PruneRequest, ReplaceRequest, RestoreRequest,
 };
 
 use super::route::Route;
@@ -24,6 +26,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::delete("/v1/backups/settings", disable_backups)
             .returns::<Accepted>()
             .uninterruptible(),
+        Route::get("/v1/backups/settings", backup_settings).returns::<BackupSettingsView>(),
         Route::get("/v1/backups/status", backup_status).returns::<BackupStatus>(),
         Route::post("/v1/backups", run_backup).produces(NDJSON),
         Route::post("/v1/backups/list", list_backups)
@@ -37,6 +40,16 @@ pub(super) fn routes() -> Vec<Route> {
             .produces(NDJSON),
         Route::post("/v1/backups/restore", restore_backup)
             .body::<RestoreRequest>(Role::Admin)
+            .produces(NDJSON),
+        Route::post("/v1/backups/prune", prune_backups)
+            .body::<PruneRequest>(Role::Admin)
+            .produces(NDJSON),
+        Route::post("/v1/backups/promote", promote_drill)
+            .body::<PromoteRequest>(Role::Admin)
+            .returns::<Accepted>()
+            .uninterruptible(),
+        Route::post("/v1/nodes/{node}/replace", replace_node)
+            .body::<ReplaceRequest>(Role::Admin)
             .produces(NDJSON),
     ]
 }
@@ -98,6 +111,41 @@ async fn verify_backup(
     body: Body<BackupQuery>,
 ) -> Result<Response, ServiceError> {
     service.verify_backup(&principal, request(body)?).await.map(|events| streamed(NDJSON, events))
+}
+
+async fn backup_settings(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+) -> Result<Json<BackupSettingsView>, ServiceError> {
+    service.backup_settings(&principal).await.map(Json)
+}
+
+async fn prune_backups(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    body: Body<PruneRequest>,
+) -> Result<Response, ServiceError> {
+    service.prune_backups(&principal, request(body)?).await.map(|events| streamed(NDJSON, events))
+}
+
+async fn promote_drill(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    body: Body<PromoteRequest>,
+) -> Result<Json<Accepted>, ServiceError> {
+    service.promote_drill(&principal, request(body)?).await.map(Json)
+}
+
+async fn replace_node(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(old): Path<String>,
+    body: Body<ReplaceRequest>,
+) -> Result<Response, ServiceError> {
+    service
+        .replace_node(&principal, old, request(body)?)
+        .await
+        .map(|events| streamed(NDJSON, events))
 }
 
 async fn restore_backup(

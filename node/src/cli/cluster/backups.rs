@@ -1,17 +1,21 @@
 //! `backup configure`, `run`, `restore` and the others: the backups of the whole cluster.
 
+mod status;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starling_agent::host::clock::wall_now;
 use starling_api::job::listed::{self, Pair};
 use starling_api::times::{self, timestamp};
 use starling_api::types::{Accepted, Complaint};
 use starling_api::volumes::backups::{
-    BackupEvent, BackupList, BackupQuery, BackupReport, BackupSettings, BackupState, Repository,
-    RestoreReport, RestoreRequest, Retention, VARIABLES, VolumeRestore,
+    BackupEvent, BackupList, BackupQuery, BackupReport, BackupSettings, BackupState,
+    PromoteRequest, PruneReport, PruneRequest, Repository, RestoreReport, RestoreRequest,
+    Retention, VARIABLES, VolumeRestore,
 };
 
 use crate::cli::errors::Failed;
@@ -27,6 +31,8 @@ pub(crate) enum BackupCommand {
     Configure(ConfigureArgs),
     /// Stop making backups; the repository stays
     Disable,
+    /// Show the settings, and the last good backup of each volume
+    Status,
     /// Back up the cluster now
     Run,
     /// List the backups of a repository
@@ -36,8 +42,26 @@ pub(crate) enum BackupCommand {
     Inspect(Selection),
     /// Check a backup, and read all data of its repository
     Verify(Selection),
-    /// Rebuild the cluster on new machines, or restore one volume
+    /// Delete backups and free their space
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Ids or id prefixes
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
+        /// Also delete the last good copy of some data
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Apply the retention now and free unused space, without a new backup
+    Prune,
+    /// Rebuild the cluster on new machines, or restore one volume or file
     Restore(RestoreArgs),
+    /// Make a drill the production cluster
+    Promote {
+        /// Go on although the original cluster answers
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -49,6 +73,9 @@ pub(crate) struct ConfigureArgs {
     /// A cron expression in UTC, or off
     #[arg(long, value_name = "CRON", default_value = "@daily")]
     schedule: String,
+    /// When a thirtieth of the stored data is read, or off [default: @daily, unless --schedule is off]
+    #[arg(long, value_name = "CRON")]
+    verify_schedule: Option<String>,
     /// Keep the last N backups [without any --keep flag: 3 last, 7 daily and 4 weekly]
     #[arg(long, value_name = "N")]
     keep_last: Option<u32>,
@@ -96,21 +123,31 @@ pub(crate) struct RepositoryArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Selection {
-    /// The backup [default: the newest, and for a restore the newest complete one]
+    /// The backup [default: the newest; a restore lists the choices if that would be a guess]
     id: Option<String>,
     #[command(flatten)]
     source: RepositoryArgs,
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(group = clap::ArgGroup::new("part").multiple(true))]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     backup: Selection,
+    /// Run the applications without any effect outside this cluster, until `backup promote`
+    #[arg(long, conflicts_with = "part")]
+    drill: bool,
+    /// Become production although the original cluster answers
+    #[arg(long, conflicts_with_all = ["part", "drill"])]
+    force: bool,
+    /// Put one file or directory back: a path in --volume, or else an absolute path of a project
+    #[arg(long, group = "part", conflicts_with = "new_name")]
+    path: Option<String>,
     /// Restore only this volume, or this directory of a project into a volume
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", group = "part")]
     volume: Option<String>,
     /// Restore the cluster without this volume, path or image
-    #[arg(long, value_name = "NAME", conflicts_with = "volume")]
+    #[arg(long, value_name = "NAME", conflicts_with = "part")]
     exclude: Vec<String>,
     /// Give the volume another name
     #[arg(long = "as", value_name = "NAME", requires = "volume")]
@@ -119,10 +156,10 @@ pub(crate) struct RestoreArgs {
     #[arg(long, requires = "volume")]
     replace: bool,
     /// The node that gets the volume
-    #[arg(long, requires = "volume")]
+    #[arg(long, requires = "part")]
     node: Option<String>,
     /// Use the copy that this node had, if the backup has several
-    #[arg(long, value_name = "NODE", requires = "volume")]
+    #[arg(long, value_name = "NODE", requires = "part")]
     from: Option<String>,
 }
 
@@ -159,15 +196,15 @@ impl Credentials {
     }
 }
 
+impl RepositoryArgs {
+    pub(super) fn repository(self) -> Result<Option<Repository>, Complaint> {
+        self.repository.map(|location| self.credentials.for_repository(location)).transpose()
+    }
+}
+
 impl Selection {
     fn query(self) -> Result<BackupQuery, Complaint> {
-        let RepositoryArgs { repository, credentials } = self.source;
-        Ok(BackupQuery {
-            id: self.id,
-            repository: repository
-                .map(|location| credentials.for_repository(location))
-                .transpose()?,
-        })
+        Ok(BackupQuery { id: self.id, repository: self.source.repository()? })
     }
 }
 
@@ -185,6 +222,7 @@ impl ConfigureArgs {
             },
             max_pause_ms: self.max_pause.as_millis().try_into().unwrap_or(u64::MAX),
             exclude: self.exclude,
+            verify_schedule: self.verify_schedule,
         })
     }
 }
@@ -230,41 +268,73 @@ pub(crate) async fn run(
                 out,
             )?
         }
-        BackupCommand::Restore(RestoreArgs {
-            backup,
-            volume,
-            exclude,
-            new_name,
-            replace,
-            node,
-            from,
-        }) => {
-            let request = RestoreRequest {
-                backup: backup.query()?,
-                exclude,
-                volume: volume.map(|name| VolumeRestore { name, new_name, replace, node, from }),
-            };
-            let done: RestoreReport =
-                follow(client.post_lines("/v1/backups/restore", &request).await?, out).await?;
-            done.notices.iter().for_each(|notice| out.note(notice));
-            show(
-                &done,
-                &done.id,
-                &format!(
-                    "restored from backup {} (volumes: {}, jobs: {}, stopped: {})",
-                    done.id,
-                    done.volumes.len(),
-                    done.jobs.len(),
-                    done.stopped.len()
-                ),
-                out,
-            )?;
+        BackupCommand::Status => status::run(client, out).await?,
+        BackupCommand::Rm { ids, force } => {
+            prune(&PruneRequest { ids, force }, client, out).await?
         }
+        BackupCommand::Prune => prune(&PruneRequest::default(), client, out).await?,
+        BackupCommand::Promote { force } => accepted(
+            &client
+                .post("/v1/backups/promote", &PromoteRequest { force }, Patience::Unlimited)
+                .await?,
+            "this cluster is production now",
+            out,
+        )?,
+        BackupCommand::Restore(args) => restore(args, client, out).await?,
     }
     Ok(0)
 }
 
-async fn follow<T: DeserializeOwned>(mut lines: Lines, out: Output) -> Result<T, Failed> {
+async fn restore(args: RestoreArgs, client: &mut Client, out: Output) -> Result<(), Failed> {
+    let RestoreArgs { backup, drill, force, path, volume, exclude, new_name, replace, node, from } =
+        args;
+    let (name, path) = match (volume, path) {
+        (None, Some(path)) => {
+            let whole = gossip_core::container::normalize_path(
+                &std::path::absolute(path)?.to_string_lossy(),
+            );
+            (Some("/".to_owned()), Some(whole))
+        }
+        given => given,
+    };
+    let part = path.clone();
+    let volume = name.map(|name| VolumeRestore { name, new_name, replace, node, from, path });
+    let request = RestoreRequest { backup: backup.query()?, volume, exclude, drill, force };
+    let done: RestoreReport =
+        follow(client.post_lines("/v1/backups/restore", &request).await?, out).await?;
+    done.notices.iter().for_each(|notice| out.note(notice));
+    let age = done
+        .time
+        .map(|time| format!(", which is {} old", times::age(wall_now(), time)))
+        .unwrap_or_default();
+    let what = part.unwrap_or_else(|| {
+        format!(
+            "volumes: {}, jobs: {}, stopped: {}",
+            done.volumes.len(),
+            done.jobs.len(),
+            done.stopped.len()
+        )
+    });
+    let role = if done.drill { " as a drill" } else { "" };
+    show(&done, &done.id, &format!("restored{role} from backup {}{age} ({what})", done.id), out)
+}
+
+async fn prune(request: &PruneRequest, client: &mut Client, out: Output) -> Result<(), Failed> {
+    let done: PruneReport =
+        follow(client.post_lines("/v1/backups/prune", request).await?, out).await?;
+    done.notices.iter().for_each(|notice| out.note(notice));
+    let text = if done.removed.is_empty() {
+        "no backup has expired".to_owned()
+    } else {
+        format!("deleted {}", done.removed.join(" "))
+    };
+    show(&done, &done.removed.join("\n"), &text, out)
+}
+
+pub(super) async fn follow<T: DeserializeOwned>(
+    mut lines: Lines,
+    out: Output,
+) -> Result<T, Failed> {
     while let Some(line) = lines.next().await? {
         match parse(&line)? {
             BackupEvent::Progress(text) => out.note(&text),
@@ -277,7 +347,12 @@ async fn follow<T: DeserializeOwned>(mut lines: Lines, out: Output) -> Result<T,
         .into())
 }
 
-fn show(value: &impl Serialize, id: &str, text: &str, out: Output) -> Result<(), Failed> {
+pub(super) fn show(
+    value: &impl Serialize,
+    id: &str,
+    text: &str,
+    out: Output,
+) -> Result<(), Failed> {
     match out.format {
         Format::Json => out.json(&serde_json::to_vec(value).unwrap_or_default()),
         Format::Quiet if id.is_empty() => Ok(()),
@@ -308,18 +383,27 @@ fn report(backup: &BackupReport, verb: &str, out: Output) -> Result<u8, Failed> 
 
 fn list(answer: &Answer, out: Output) -> Result<(), Failed> {
     let (BackupList { items }, mut table) =
-        (answer.parse()?, Table::new(["ID", "TIME", "STATE", "CLUSTER"]));
+        (answer.parse()?, Table::new(["ID", "TIME", "STATE", "CLUSTER", "NOTES"]));
     for backup in &items {
+        let notes = [
+            backup.damaged.then(|| "damaged".to_owned()),
+            backup
+                .last_copy_of
+                .first()
+                .map(|_| format!("last copy of {}", backup.last_copy_of.join(", "))),
+            backup.restored_from.first().map(|from| format!("continues {}", from.id)),
+        ];
         table.row([
             backup.id.clone(),
             timestamp(backup.time),
             backup.state.as_str().to_owned(),
             format!("{:.12}", backup.cluster),
+            Vec::from_iter(notes.into_iter().flatten()).join("; "),
         ]);
     }
     match out.format {
         Format::Json => out.json(answer.bytes()),
         Format::Quiet => items.iter().try_for_each(|backup| out.line(&backup.id)),
-        Format::Human => out.table(&table),
+        Format::Human => out.table(&table.without_empty("NOTES")),
     }
 }

@@ -15,6 +15,7 @@ mod describe;
 mod drain;
 mod inspect;
 mod remove;
+mod replace;
 
 /// What can be done with nodes.
 #[derive(Clone, Debug, Subcommand)]
@@ -44,6 +45,9 @@ pub(crate) enum NodeCommand {
     /// Cordon nodes and move their tasks elsewhere
     #[command(after_help = describe::DRAIN_EXAMPLES)]
     Drain(describe::DrainArgs),
+    /// Give a dead node's labels and work to another node, and restore its data from backups
+    #[command(after_help = replace::EXAMPLES)]
+    Replace(Box<replace::ReplaceArgs>),
     /// Permanently remove a node from the cluster
     #[command(visible_alias = "remove", after_help = remove::EXAMPLES)]
     Rm(remove::RmArgs),
@@ -72,6 +76,7 @@ pub(crate) async fn run(
         Some(NodeCommand::Cordon(args)) => describe::cordon(args, true, client, out).await,
         Some(NodeCommand::Uncordon(args)) => describe::cordon(args, false, client, out).await,
         Some(NodeCommand::Drain(args)) => describe::drain(args, client, out).await,
+        Some(NodeCommand::Replace(args)) => replace::run(*args, client, out).await,
         Some(NodeCommand::Rm(args)) => remove::run(args, client, out).await,
     }
 }

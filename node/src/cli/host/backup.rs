@@ -126,6 +126,14 @@ impl Drop for JournalCopy {
 
 /// `starling restore`.
 pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Result<u8, Failed> {
+    let given = args.file.to_string_lossy();
+    if args.file.is_dir()
+        || (!args.file.exists() && (given.starts_with("sftp:") || given.starts_with("s3:")))
+    {
+        let complaint =
+            Complaint::new("bad_backup", format!("{given} is not a host's identity file"));
+        return Err(complaint.hint(format!("for a repository, run `starling up` and `starling backup restore --repository {given}`")).into());
+    }
     let data = &places.data;
     for name in NEEDED {
         if data.join(name).exists() {

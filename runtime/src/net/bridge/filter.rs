@@ -1,12 +1,12 @@
 //! Enforces network policies on the bridge: for outbound connections and for published ports.
 //!
-//! The rules are in an `inet` table of the host, which exists only while an isolated pod is on the
-//! bridge. They rely on `isolation`, which keeps a pod from using another source address.
+//! The rules are in an `inet` table of the host, which exists only during a drill or while an isolated
+//! pod is on the bridge. They rely on `isolation`, which keeps a pod from using another source address.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_netfilter::NetfilterProtoFamily::Inet;
-use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, PreRouting};
+use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PreRouting};
 
 use crate::net::addresses::{Prefix6, Subnet};
 use crate::net::expression::{Must, Rule};
@@ -90,11 +90,21 @@ fn rules(
     six: &[(Ipv4Addr, IpAddr)],
 ) -> Ruleset {
     let (any, mut all) = (Rule::default, Ruleset::default());
+
+    let neighbour_discovery = || any().ip_protocol(ICMPV6).untracked().accept();
+    let exempt = || vec![any().known().accept(), neighbour_discovery()];
+    if filter.is_confined {
+        for (name, hook) in [("confine-input", LocalIn), ("confine-forward", Forward)] {
+            let mut rules = exempt();
+            let inside = [any().came_by(Must::NotBe, bridge), any().leaves_by(Must::Be, bridge)];
+            rules.extend(inside.map(Rule::accept));
+            rules.extend([any().reset(), any().drop()]);
+            all.chain(name, Some(("filter", hook, FILTER)), rules);
+        }
+    }
     if four.is_empty() {
         return all;
     }
-    let neighbour_discovery = || any().ip_protocol(ICMPV6).untracked().accept();
-    let exempt = || vec![any().known().accept(), neighbour_discovery()];
     let (mut egress, mut ingress) = (exempt(), exempt());
     for (family, pods) in [(Family::V4, four), (Family::V6, six)] {
         let site = Site::Bridge { family, pods };

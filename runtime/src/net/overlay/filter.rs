@@ -24,6 +24,9 @@ pub struct Filter {
     /// The isolated pods of this node, each with the prefix of its tasks' ids.
     #[serde(skip)]
     pub local_tasks: BTreeMap<Ipv4Addr, String>,
+    /// No container may open a connection to its host or beyond. The bridge enforces this.
+    #[serde(skip)]
+    pub is_confined: bool,
 }
 
 /// The policies of one direction.

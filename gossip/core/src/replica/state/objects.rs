@@ -10,6 +10,7 @@ use crate::id::{JobId, NodeId};
 use crate::mirror::{self, Mirror};
 use crate::namespace::{self, Policy};
 use crate::object::{Body, Keyring, Kind, Object, ObjectId, ObjectName, ObjectUpdate};
+use crate::origin::Origin;
 use crate::quota::Quota;
 use crate::settings::ClusterSettings;
 use crate::slot::Generation;
@@ -24,6 +25,7 @@ pub(super) struct Settings {
     policies: BTreeMap<ObjectId, (String, Policy)>,
     mirrors: BTreeMap<ObjectId, Mirror>,
     cluster: BTreeMap<ObjectId, ClusterSettings>,
+    origin: BTreeMap<ObjectId, Origin>,
 }
 
 impl Settings {
@@ -48,6 +50,7 @@ impl Settings {
                     .filter(|_| !has_deletion(object)),
             )
             | replace(&mut self.cluster, id, bodies(Kind::Settings).find_map(|body| body.value()))
+            | replace(&mut self.origin, id, bodies(Kind::Origin).find_map(|body| body.value()))
             | replace(&mut self.quotas, id, quota)
             | replace(&mut self.volumes, id, volume)
     }
@@ -129,6 +132,15 @@ impl State {
 
     pub fn cluster_settings(&self) -> ClusterSettings {
         self.settings.cluster.values().next().copied().unwrap_or_default()
+    }
+
+    /// Set in a cluster that was restored from a backup.
+    pub fn restore_origin(&self) -> Option<&Origin> {
+        self.settings.origin.values().next()
+    }
+
+    pub fn is_drill(&self) -> bool {
+        self.restore_origin().is_some_and(|origin| origin.is_drill)
     }
 
     pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {

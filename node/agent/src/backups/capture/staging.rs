@@ -5,9 +5,10 @@ use std::io::{self, Seek as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runtime::volume::{Snapshot, Store};
+use runtime::volume::{Baseline, Placeholders, Snapshot, Store};
 
 use crate::backups::manifest::FILE;
 use crate::volumes::fill::RESERVE_BYTES;
@@ -19,11 +20,16 @@ const WRITE_BACK_WITHIN: Duration = Duration::from_secs(600);
 /// Data that its tasks may be changing.
 pub(super) enum Original {
     /// A directory or a file.
-    Plain(File),
+    Plain(Arc<File>),
     Replicated(Box<Replicated>),
 }
 
 impl Original {
+    pub(super) fn directory(&self) -> Option<Arc<File>> {
+        let Self::Plain(file) = self else { return None };
+        file.metadata().is_ok_and(|found| found.is_dir()).then(|| Arc::clone(file))
+    }
+
     pub(super) fn is_held(&self) -> bool {
         matches!(self, Self::Replicated(volume) if volume.is_held)
     }
@@ -34,6 +40,8 @@ pub(super) struct Staging {
     store: Store,
     root: PathBuf,
     parts: Vec<Part>,
+    /// Of each part, after the last capture.
+    placeholders: Mutex<Vec<Placeholders>>,
 }
 
 /// A path is the directory of the copy.
@@ -44,8 +52,13 @@ enum Part {
 }
 
 impl Staging {
-    pub(super) fn prepare(store: Store, originals: Vec<Original>) -> io::Result<Self> {
-        let mut staging = Self { root: store.scratch_path(), store, parts: Vec::new() };
+    pub(super) fn prepare(store: Store, originals: Vec<(Original, Baseline)>) -> io::Result<Self> {
+        let mut staging = Self {
+            root: store.scratch_path(),
+            store,
+            parts: Vec::new(),
+            placeholders: Mutex::default(),
+        };
         for (index, original) in originals.into_iter().enumerate() {
             staging.parts.push(Part::prepare(original, staging.root.join(index.to_string()))?);
         }
@@ -53,14 +66,24 @@ impl Staging {
     }
 
     pub(super) fn capture(&self, deadline: Option<Instant>) -> io::Result<()> {
-        self.parts.iter().try_for_each(|part| match part {
-            Part::Directory(snapshot, _) => snapshot.capture(deadline),
-            Part::File(file, target) => copy(file, File::create(target.join(FILE))?),
-            Part::Blocks(volume) => {
-                write_back(volume, deadline)?;
-                volume.snapshot.take()
+        let all = self.parts.iter().map(|part| {
+            match part {
+                Part::Directory(snapshot, _) => return snapshot.capture(deadline),
+                Part::File(file, target) => copy(file, File::create(target.join(FILE))?)?,
+                Part::Blocks(volume) => {
+                    write_back(volume, deadline)?;
+                    volume.snapshot.take()?
+                }
             }
-        })
+            Ok(Placeholders::default())
+        });
+        *self.placeholders.lock().unwrap_or_else(PoisonError::into_inner) =
+            all.collect::<io::Result<_>>()?;
+        Ok(())
+    }
+
+    pub(super) fn placeholders(&self) -> Vec<Placeholders> {
+        self.placeholders.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the directories of the copies.
@@ -87,9 +110,9 @@ impl Staging {
 
 impl Part {
     /// Does all that needs no pause.
-    fn prepare(original: Original, target: PathBuf) -> io::Result<Self> {
+    fn prepare((original, baseline): (Original, Baseline), target: PathBuf) -> io::Result<Self> {
         let source = match original {
-            Original::Plain(source) => source,
+            Original::Plain(source) => source.try_clone()?,
             Original::Replicated(volume) => {
                 return write_back(&volume, None).map(|()| Self::Blocks(volume));
             }
@@ -98,7 +121,9 @@ impl Part {
         if !source.metadata()?.is_dir() {
             return Ok(Self::File(source, target));
         }
-        let snapshot = Snapshot::new(source.into(), target.with_extension("pool"), RESERVE_BYTES)?;
+        let mut snapshot =
+            Snapshot::new(source.into(), target.with_extension("pool"), RESERVE_BYTES)?;
+        snapshot.set_baseline(baseline);
         snapshot.prepare().map(|()| Self::Directory(snapshot, target))
     }
 }

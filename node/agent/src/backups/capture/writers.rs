@@ -13,6 +13,7 @@ use starling_core::Core;
 use starling_core::health::Answer;
 use starling_core::ledger::AllocationId;
 
+use super::{TOO_SLOW, TOO_SLOW_HINT};
 use crate::agent::Agent;
 use crate::backups::inventory::overlap;
 use crate::backups::manifest::Source;
@@ -171,9 +172,7 @@ pub(super) async fn while_paused(
         let is_alone = tasks(agent, sources).await? == paused;
         let ended = join_all(paused.iter().map(|task| agent.runtime.end_snapshot(&task.id))).await;
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Err(failed(format!(
-                "its changes cannot be copied within {limit:?}; raise --max-pause of `starling backup configure`"
-            )));
+            return Err(failed(format!("{TOO_SLOW} {limit:?}; {TOO_SLOW_HINT}")));
         }
         if result.transpose()?.is_some() && is_alone && ended.iter().all(Result::is_ok) {
             return Ok(deadline.map_or(Duration::ZERO, |_| began.elapsed()));

@@ -42,8 +42,9 @@ pub(super) async fn run(alerts: &Alerts) -> Result<(), Gone> {
     loop {
         let look = |core: &Core, now| {
             let queues = stored_queues(core);
-            let is_sender =
-                sender(core, &queues) == Some(core.me()) && core.own_removal().is_none();
+            let is_sender = sender(core, &queues) == Some(core.me())
+                && core.own_removal().is_none()
+                && !core.state().is_drill();
             (now, stored_receivers(core), queues, is_sender)
         };
         let (now, stored, queues, is_sender) = agent.store.look(look).await?;

@@ -28,6 +28,7 @@ pub(crate) async fn local(
 
 impl Alerts {
     pub(crate) async fn test(&self, request: TestAlerts) -> Result<AlertTest, ServiceError> {
+        crate::backups::refuse_in_drill(&self.agent, "sends no alert").await?;
         let other = |core: &Core, _| {
             sender(core, &stored_queues(core))
                 .filter(|node| *node != core.me() && !core.predates_settings(node))

@@ -62,7 +62,7 @@ fn lost(core: &Core, now: Now, node: &NodeId) -> Option<Condition> {
     let name = &card.name;
     let hint = format!(
         "check its power and its link, and run `starling up` there; if it is gone for good, run \
-         `starling node rm {name}`"
+         `starling node replace {name}`, or `starling node rm {name}` to give up its data"
     );
     let silence = core.silence(node, now.moment).unwrap_or_default();
     let since = WallTime(now.wall.0.saturating_sub(silence.as_secs().saturating_mul(1000)));

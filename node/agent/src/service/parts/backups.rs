@@ -3,7 +3,8 @@
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, BackupStatus, RestoreRequest,
+    BackupList, BackupQuery, BackupReport, BackupSettings, BackupSettingsView, BackupStatus,
+    PromoteRequest, PruneRequest, ReplaceRequest, RestoreRequest,
 };
 
 use crate::access::Principal;
@@ -67,6 +68,42 @@ impl Service {
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Admin, "verify_backup")?;
         self.parts.backups.verify(principal, request).await
+    }
+
+    pub async fn backup_settings(
+        &self,
+        principal: &Principal,
+    ) -> Result<BackupSettingsView, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "backup_settings")?;
+        self.parts.backups.settings().await
+    }
+
+    pub async fn prune_backups(
+        &self,
+        principal: &Principal,
+        request: PruneRequest,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "prune_backups")?;
+        self.parts.backups.prune(principal, request).await
+    }
+
+    pub async fn promote_drill(
+        &self,
+        principal: &Principal,
+        request: PromoteRequest,
+    ) -> Result<Accepted, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "promote_drill")?;
+        self.parts.backups.promote(principal, request).await
+    }
+
+    pub async fn replace_node(
+        &self,
+        principal: &Principal,
+        old: String,
+        request: ReplaceRequest,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize_cluster(Role::Admin, "replace_node")?;
+        self.parts.backups.replace_node(principal, old, request).await
     }
 
     pub async fn restore_backup(

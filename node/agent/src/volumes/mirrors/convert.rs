@@ -166,7 +166,7 @@ async fn finish(
     while manager.agent.store.look(move |core, _| core.mounts_any(&[id].into())).await? {
         tokio::time::sleep(POLL_EVERY).await;
     }
-    let snapshot = on_disk(manager, move || snapshot.capture(None).map(|()| snapshot)).await?;
+    let snapshot = on_disk(manager, move || snapshot.capture(None).map(|_| snapshot)).await?;
     directories::check_same(manager, id, snapshot.source()).await?;
     on_disk(manager, move || {
         snapshot.finish(target.as_fd())?;

@@ -15,7 +15,9 @@ use super::{Bidding, BiddingContext, Called};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
-use crate::policy::{affinity, job_status, network, placer, priority, quota, sizing, volumes};
+use crate::policy::{
+    affinity, eligibility, job_status, network, placer, priority, quota, sizing, volumes,
+};
 use crate::view::View;
 use crate::worker::allocations::drain;
 
@@ -101,6 +103,11 @@ impl Bidding {
             .and_then(|slot| affinity::obstacle(view, &view.cluster.me(), &spec, &slot))
         {
             return not_bidding(&reason);
+        }
+        if let Some(why) =
+            spec.group(&call.group).and_then(|group| eligibility::drill_refusal(view, group))
+        {
+            return Err(why);
         }
         let group = spec.group(&call.group).filter(|_| volumes::has_volumes(&spec));
         let indices = call.indices.iter().filter(|index| held.iter().all(|(it, _)| it != index));

@@ -96,6 +96,8 @@ async fn confirm(node: &str, client: &mut Client) -> Result<(), Failed> {
     if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         return Ok(());
     }
-    let hint = format!("`starling node drain {name} --move-volumes` moves them to other nodes");
+    let hint = format!(
+        "`starling node drain {name} --move-volumes` moves them; if it is dead, `starling node replace {name}` restores them"
+    );
     Err(Complaint::new("cancelled", format!("{name} was not removed")).hint(hint).into())
 }

@@ -1,0 +1,167 @@
+//! An open repository, and its maintenance: locks, checks, repairs and expiry.
+//!
+//! Invariant: a backup expires only after a check, and only if a newer, intact one has all of its data.
+
+mod commands;
+mod expiry;
+pub(super) mod health;
+mod integrity;
+pub(super) mod locks;
+mod retention;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use gossip_core::origin::Origin;
+use starling_api::volumes::backups::BackupSummary;
+
+pub(super) use self::expiry::Sweep;
+use self::health::Health;
+pub(super) use self::integrity::Depth;
+use super::catalog::Catalog;
+use super::manifest::Item;
+use super::operation::Progress;
+use super::restic::{Restic, Site};
+use super::{Backups, history};
+use crate::error::ServiceError;
+
+/// The items of the manifests that were read, by backup. Reading one takes a run of restic.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownItems(Arc<Mutex<BTreeMap<String, Arc<[Item]>>>>);
+
+impl KnownItems {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<[Item]>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) struct Backup {
+    pub(super) summary: BackupSummary,
+    /// `None` if its manifest cannot be read.
+    pub(super) items: Option<Arc<[Item]>>,
+}
+
+impl Backup {
+    pub(super) fn items(&self) -> &[Item] {
+        self.items.as_deref().unwrap_or_default()
+    }
+}
+
+pub(super) struct Repository<'a> {
+    backups: &'a Backups,
+    progress: &'a Progress,
+    site: Site,
+    pub(super) restic: Restic,
+    pub(super) catalog: Catalog,
+    /// This cluster's id, and where it comes from.
+    pub(super) cluster: String,
+    pub(super) origin: Origin,
+    pub(super) health: Health,
+    /// The snapshots that a running backup needs. It shares those of images with earlier ones.
+    pub(super) in_use: Vec<String>,
+}
+
+impl<'a> Repository<'a> {
+    pub(super) async fn open(
+        backups: &'a Backups,
+        site: Site,
+        progress: &'a Progress,
+    ) -> Result<Self, ServiceError> {
+        let mut repository = Self::unread(backups, site, progress).await?;
+        repository.reload().await.map(|()| repository)
+    }
+
+    /// It also removes stale locks, and waits a while for an exclusive one.
+    pub(super) async fn open_to_write(
+        backups: &'a Backups,
+        site: Site,
+        progress: &'a Progress,
+    ) -> Result<Self, ServiceError> {
+        super::refuse_in_drill(&backups.agent, "writes nothing to the repository").await?;
+        progress.say("opening the repository".to_owned());
+        let mut repository = Self::unread(backups, site, progress).await?;
+        repository.clear_locks(locks::Need::Shared).await?;
+        repository.reload().await.map(|()| repository)
+    }
+
+    async fn unread(
+        backups: &'a Backups,
+        site: Site,
+        progress: &'a Progress,
+    ) -> Result<Self, ServiceError> {
+        let (origin, health) = backups
+            .agent
+            .store
+            .look(|core, _| (core.state().restore_origin().cloned(), Health::of(core)))
+            .await?;
+        Ok(Self {
+            restic: Restic::new(&backups.agent, &site).await?,
+            catalog: Catalog::default(),
+            cluster: backups.agent.facts.cluster.to_string(),
+            origin: origin.unwrap_or_default(),
+            health: if backups.is_configured(&site).await { health } else { Health::default() },
+            in_use: Vec::new(),
+            backups,
+            progress,
+            site,
+        })
+    }
+
+    pub(super) async fn reload(&mut self) -> Result<(), ServiceError> {
+        self.catalog = Catalog::read(&self.restic).await?;
+        self.backups.known_items.lock().retain(|id, _| self.catalog.manifest_of(id).is_some());
+        Ok(())
+    }
+
+    /// Those of all clusters, oldest first, with what the last maintenance found.
+    pub(super) fn summaries(&self) -> Vec<BackupSummary> {
+        let mut all = self.catalog.backups();
+        for backup in &mut all {
+            backup.damaged = self.health.damaged.contains(&backup.id);
+            backup.last_copy_of =
+                self.health.last_copies.get(&backup.id).cloned().unwrap_or_default();
+        }
+        all
+    }
+
+    /// The backups that lead to this cluster, newest first.
+    pub(super) fn own_history(&self) -> Vec<BackupSummary> {
+        history::of(&self.summaries(), &self.cluster, &self.origin.ancestors)
+    }
+
+    pub(super) async fn items(&self, backup: &BackupSummary) -> Result<Arc<[Item]>, ServiceError> {
+        if let Some(known) = self.backups.known_items.lock().get(&backup.id) {
+            return Ok(Arc::clone(known));
+        }
+        let items = Arc::from(self.catalog.load(&self.restic, backup).await?.items);
+        self.backups.known_items.lock().insert(backup.id.clone(), Arc::clone(&items));
+        Ok(items)
+    }
+
+    pub(super) async fn read_all(&self, summaries: Vec<BackupSummary>) -> Vec<Backup> {
+        let mut all = Vec::new();
+        for summary in summaries {
+            all.push(Backup { items: self.items(&summary).await.ok(), summary });
+        }
+        all
+    }
+
+    /// Set if it is a path of this node.
+    fn directory(&self) -> Option<&Path> {
+        (self.site.node == Some(self.backups.agent.facts.node))
+            .then(|| self.site.repository.location.as_ref())
+    }
+
+    /// Replicates what was found, if this is still the cluster's repository.
+    pub(super) async fn save_health(&self) {
+        if self.backups.is_configured(&self.site).await {
+            let found = self.health.clone();
+            health::edit(&self.backups.agent, move |old| Health {
+                verify_schedule: old.verify_schedule,
+                ..found.clone()
+            })
+            .await;
+        }
+    }
+}

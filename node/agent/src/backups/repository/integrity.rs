@@ -1,0 +1,185 @@
+//! Finds damage, and makes the index true again, so that the next backup saves what is missing.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Stdio;
+
+use starling_api::text::few;
+
+use super::Repository;
+use super::locks::Need;
+use crate::backups::manifest::Item;
+use crate::backups::operation::Progress;
+use crate::backups::restic_errors::Fault;
+use crate::backups::{blocking, cause, failed};
+use crate::error::ServiceError;
+use crate::host::clock::wall_now;
+
+const PARTS: u32 = 30;
+/// Keeps what a repair takes out: in the repository if that is a path, or else in the data directory.
+const QUARANTINE: &str = "damaged-packs";
+
+/// How much data a check reads. Each checks the whole structure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::backups) enum Depth {
+    Structure,
+    NextPart,
+    All,
+}
+
+impl Repository<'_> {
+    /// Returns whether no damage is known.
+    pub(in crate::backups) async fn check(&mut self, depth: Depth) -> Result<bool, ServiceError> {
+        // Its exclusive lock would be a write, and would fail other clusters' backups.
+        let mut command = self.restic.command(&["check", "--no-lock"]);
+        command.args(match depth {
+            Depth::Structure => None,
+            Depth::NextPart => {
+                Some(format!("--read-data-subset={}/{PARTS}", 1 + self.health.parts_read % PARTS))
+            }
+            Depth::All => Some("--read-data".to_owned()),
+        });
+        let mut ended =
+            self.restic.attempt(command, "checking the repository", self.progress).await?;
+        let found = ended
+            .fault
+            .take_if(|fault| *fault == Fault::Damaged)
+            .map(|_| "`restic check` finds errors".to_owned());
+        if found.is_some() {
+            tracing::warn!(errors = ended.errors.text(), "the backup repository is damaged");
+        }
+        let suspects = &self.health.packs | &ended.errors.packs;
+        self.restic.output_of(ended)?;
+        self.health.packs = self.corrupt(suspects).await?;
+        if depth != Depth::Structure {
+            self.health.verified = Some(wall_now());
+            self.health.parts_read = self.health.parts_read.wrapping_add(1);
+        }
+        let packs = self.health.packs.len();
+        let own = self.read_all(self.own_history()).await;
+        let lost = own
+            .iter()
+            .find_map(|backup| self.catalog.check_snapshots(backup.items()).err())
+            .map(cause);
+        self.health.damage = (packs > 0)
+            .then(|| format!("{packs} of its packs have wrong content"))
+            .or(found)
+            .or(lost);
+        if self.health.damage.is_none() {
+            self.health.damaged.clear();
+        }
+        Ok(self.health.damage.is_none())
+    }
+
+    /// A bad link can also make a pack fail once.
+    async fn corrupt(&self, suspects: BTreeSet<String>) -> Result<BTreeSet<String>, ServiceError> {
+        let mut all = BTreeSet::new();
+        let present =
+            if suspects.is_empty() { Vec::new() } else { self.restic.list("packs").await? };
+        for id in present.into_iter().filter(|id| suspects.contains(id)) {
+            let mut command = self.restic.command(&["cat", "pack", "--no-lock", "--no-cache", &id]);
+            command.stdout(Stdio::null());
+            let ended = self.restic.attempt(command, "", &Progress::NONE).await?;
+            if ended.fault.is_some() {
+                self.restic.check_access().await?;
+            }
+            all.extend(
+                (ended.fault.is_some() || ended.errors.mentioned == Some(Fault::Damaged))
+                    .then_some(id),
+            );
+        }
+        Ok(all)
+    }
+
+    /// Afterwards the index has only what can be read. It deletes no data.
+    pub(in crate::backups) async fn repair(&mut self) -> Result<(), ServiceError> {
+        self.clear_locks(Need::Exclusive).await?;
+        self.release_reserve().await;
+        let can_salvage = self.restic.supports("repair", "packs").await;
+        if !can_salvage {
+            self.quarantine().await?;
+        }
+        let rebuild = if can_salvage { &["repair", "index"][..] } else { &["rebuild-index"] };
+        let mut command = self.restic.command(rebuild);
+        command.arg("--no-cache");
+        self.restic.run(command, "repairing the index", self.progress).await?;
+        if can_salvage && !self.health.packs.is_empty() {
+            // restic writes a copy of each pack into its working directory.
+            let kept = self
+                .directory()
+                .unwrap_or(&self.backups.agent.facts.data)
+                .join(QUARANTINE)
+                .join(wall_now().0.to_string());
+            tokio::fs::create_dir_all(&kept).await.map_err(failed)?;
+            let mut command = self.restic.command(&["repair", "packs"]);
+            command.args(&self.health.packs).current_dir(kept);
+            if self.restic.query(&["version"]).await?.starts_with(b"restic 0.16") {
+                command.env("RESTIC_FEATURES", "repair-packs-v1");
+            }
+            self.restic.run(command, "salvaging the damaged packs", self.progress).await?;
+        }
+        self.health.packs.clear();
+        Ok(())
+    }
+
+    async fn quarantine(&self) -> Result<(), ServiceError> {
+        let files = Vec::from_iter(
+            self.health.packs.iter().map(|id| (format!("data/{id:.2}/{id}"), id.clone())),
+        );
+        match self.directory().map(ToOwned::to_owned) {
+            _ if files.is_empty() => Ok(()),
+            Some(root) => {
+                blocking(move || {
+                    fs::create_dir_all(root.join(QUARANTINE))?;
+                    files.iter().try_for_each(|(file, id)| {
+                        fs::rename(root.join(file), root.join(QUARANTINE).join(id))
+                    })
+                })
+                .await
+            }
+            None => Err(failed(format!(
+                "this restic cannot repair a remote repository; install restic 0.17 or later, or move these files out of it: {}",
+                few(files.into_iter().map(|(file, _)| file).collect()).join(" ")
+            ))),
+        }
+    }
+
+    /// Whether the index has all that the snapshots need. Call it after a repair.
+    pub(in crate::backups) async fn is_whole(
+        &self,
+        snapshots: Vec<&str>,
+    ) -> Result<bool, ServiceError> {
+        if snapshots.is_empty() || !snapshots.iter().all(|id| self.catalog.has(id)) {
+            return Ok(snapshots.is_empty());
+        }
+        let mut command =
+            self.restic.command(&["stats", "--mode=raw-data", "--no-lock", "--no-cache", "--"]);
+        command.args(snapshots);
+        let ended = self.restic.attempt(command, "", &Progress::NONE).await?;
+        // It only warns of a snapshot that it cannot read.
+        if ended.errors.mentioned == Some(Fault::Damaged) {
+            return Ok(false);
+        }
+        self.restic.output_of(ended).map(|_| true)
+    }
+
+    /// Finds the backups that still lack data. Call it after a repair.
+    pub(in crate::backups) async fn assess(&mut self) -> Result<(), ServiceError> {
+        let mut damaged = BTreeSet::new();
+        self.progress.say("looking for damaged backups".to_owned());
+        for backup in self.read_all(self.summaries()).await {
+            let snapshots = Vec::from_iter(
+                backup
+                    .items()
+                    .iter()
+                    .filter_map(Item::snapshot)
+                    .chain(self.catalog.manifest_of(&backup.summary.id)),
+            );
+            if !self.is_whole(snapshots).await? {
+                damaged.insert(backup.summary.id);
+            }
+        }
+        self.health.damaged = damaged;
+        Ok(())
+    }
+}

@@ -1,0 +1,442 @@
+//! Plans the replacement of a dead node: what it had, where that goes, and from which backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::container::{Use, is_guarded};
+use gossip_core::fact::NodeCard;
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::object::{Kind, ObjectName};
+use gossip_core::spec::{JobKind, JobSpec};
+use gossip_core::volume::{CopyState, Creator, VolumeCopy};
+use serde::{Deserialize, Serialize};
+use starling_api::types::Complaint;
+use starling_api::volumes::backups::{LastBackup, ReplaceReport, ReplacedData};
+use starling_api::volumes::{CopyRole, CopyView, VolumeView};
+
+use super::available;
+use crate::backups::inventory::{self, overlap};
+use crate::backups::manifest::{DataId, Item, Job, Manifest, Node, Outcome, Source, name_of};
+use crate::backups::node_map::NodeMap;
+use crate::backups::repository::Backup;
+use crate::backups::restore_jobs::{missing_path, relocate};
+use crate::error::ServiceError;
+use crate::peer::members::find;
+use crate::store::Reader;
+
+/// What a repeated command must know. The rest follows from the state.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    pub(super) new: Option<NodeId>,
+    /// The paths and the volume copies that are in place. Tasks may have changed them since.
+    pub(super) paths: BTreeSet<String>,
+    pub(super) copies: BTreeSet<u64>,
+    /// The jobs that it has stopped, to start them again.
+    pub(super) stopped: BTreeSet<JobId>,
+    pub(super) has_moved_jobs: bool,
+}
+
+impl Record {
+    pub(super) fn object(old: &NodeId) -> ObjectName {
+        ObjectName::new(Kind::BackupStatus, "", &format!("replace-{old}"))
+    }
+}
+
+pub(super) struct Replacement {
+    pub(super) old: NodeId,
+    pub(super) new: NodeId,
+    pub(super) record: Record,
+    /// The old node, its data, and the jobs that are tied to it.
+    pub(super) manifest: Manifest,
+    pub(super) nodes: NodeMap,
+    /// The node that gets each volume copy.
+    pub(super) homes: BTreeMap<u64, NodeId>,
+    sources: BTreeMap<DataId, LastBackup>,
+    /// Data that no step restores.
+    lost: Vec<String>,
+    notices: Vec<String>,
+}
+
+fn refusal(code: &str, message: String, hint: impl Into<String>) -> ServiceError {
+    ServiceError::conflict(Complaint::new(code, message).hint(hint))
+}
+
+fn view_of<'a>(volumes: &'a [VolumeView], copy: &VolumeCopy) -> Option<&'a VolumeView> {
+    let (namespace, name) = name_of(copy);
+    volumes.iter().find(|volume| volume.namespace == namespace && volume.name == name)
+}
+
+/// The new machine may have the old one's name. A node that is up is never the one that is meant.
+pub(super) fn find_old(
+    Reader { core, now, .. }: Reader<'_>,
+    text: &str,
+) -> Result<NodeId, ServiceError> {
+    let state = core.state();
+    let lost = Vec::from_iter(
+        state.nodes().filter(|(node, card)| card.name == text && core.is_lost(node)),
+    );
+    let mut begun = state.former_nodes().filter(|(node, card)| {
+        card.name == text && state.version_of(&Record::object(node)).is_some()
+    });
+    let old = match (&lost[..], begun.next().filter(|_| begun.next().is_none())) {
+        ([(node, _)], _) => **node,
+        ([], Some((node, _))) => *node,
+        _ => find(core, now.moment, text)?.id,
+    };
+    let has_begun = state
+        .value(&Record::object(&old))
+        .is_some_and(|record: Record| !record.copies.is_empty() || record.has_moved_jobs);
+    if old == core.me() || !(core.is_lost(&old) || state.is_out(&old) || has_begun) {
+        let hint = format!("`starling node drain {text} --move-volumes` moves its current data");
+        return Err(refusal("node_alive", format!("{text} is not lost"), hint));
+    }
+    if core.is_isolated() {
+        return Err(refusal(
+            "isolated",
+            "this node has lost all of its peers at once".to_owned(),
+            "check its link; if they are really gone, try again in a minute",
+        ));
+    }
+    Ok(old)
+}
+
+impl Replacement {
+    /// `history` has the newest backup first.
+    pub(super) fn plan(
+        reader: Reader<'_>,
+        old: NodeId,
+        new: Option<&str>,
+        history: &[Backup],
+    ) -> Result<Self, ServiceError> {
+        let (core, state) = (reader.core, reader.core.state());
+        let (card, volumes) = (state.node(&old).ok_or(crate::error::Gone)?, core.volume_views());
+        let (mut manifest, _) = inventory::take(reader, &[]);
+        manifest.nodes = [(old, Node::of(card))].into();
+        manifest
+            .items
+            .retain(|item| item.node == old && matches!(item.source, Source::Path { .. }));
+        let cards = state.nodes().map(|(node, card)| (*node, card.clone())).collect();
+        let mut plan = Self {
+            record: state.value(&Record::object(&old)).unwrap_or_default(),
+            nodes: NodeMap::replacing(old, old, cards),
+            new: old,
+            old,
+            manifest,
+            homes: BTreeMap::new(),
+            sources: BTreeMap::new(),
+            lost: Vec::new(),
+            notices: Vec::new(),
+        };
+        plan.add_volumes(reader, card, &volumes);
+        plan.add_backups(history);
+        let candidates = plan.choose_new(reader, new)?;
+        plan.nodes = NodeMap::replacing(old, plan.new, plan.nodes.cards);
+        plan.choose_homes(&candidates, &volumes)?;
+        plan.spare_used_paths();
+        plan.select_jobs();
+        Ok(plan)
+    }
+
+    fn add_volumes(&mut self, reader: Reader<'_>, card: &NodeCard, volumes: &[VolumeView]) {
+        let last_copies = starling_api::volumes::given_up_with(self.old, volumes);
+        for copy in card.volumes.values() {
+            let (view, (namespace, name)) = (view_of(volumes, copy), name_of(copy));
+            let source = Source::Volume {
+                copy: VolumeCopy { converting: false, ..copy.clone() }.into(),
+                replication: None,
+            };
+            let settings = reader.core.state().volume_settings(&namespace, &name);
+            let others = || {
+                view.into_iter()
+                    .flat_map(|view| &view.copies)
+                    .filter(|other| other.node_id != self.old)
+            };
+            let twin = others().find(|other| other.key() == copy.id && other.is_needed());
+            let is_done = twin.map_or(self.record.copies.contains(&copy.id), |twin| {
+                twin.state != CopyRole::Missing
+            });
+            let is_successor = |other: &CopyView| {
+                other.key() != copy.id
+                    && other.is_needed()
+                    && !other.per_node
+                    && !other.replicas.is_disjoint(&copy.replicas)
+            };
+            if copy.mirror.is_some() {
+                let has_failed_over = others()
+                    .any(|other| other.mirror.as_ref().is_some_and(|mirror| mirror.mounted));
+                self.lost.extend(
+                    last_copies
+                        .contains(&source.name())
+                        .then(|| format!("the latest writes to {source}")),
+                );
+                self.notices.extend((view.is_some() && !has_failed_over).then(|| {
+                    format!(
+                        "the replicated {source} has no primary; see `starling volume inspect {}`",
+                        source.name()
+                    )
+                }));
+            } else if is_done
+                || copy.replicas.is_empty()
+                || !(copy.state.is_usable() || matches!(copy.state, CopyState::Frozen(_)))
+                || settings.is_some_and(|settings| settings.cache)
+            {
+                continue;
+            } else if copy.creator == Creator::EachNode
+                || others().any(is_successor)
+                || settings.is_some_and(|settings| settings.abandoned.contains(&copy.id))
+            {
+                self.notices.push(format!(
+                    "tasks use another copy of {source}; `starling backup restore --volume {} --from {} --as NAME` restores this one", source.name(), card.name));
+            } else {
+                self.homes.extend(twin.map(|twin| (copy.id, twin.node_id)));
+                self.manifest.items.push(Item {
+                    node: self.old,
+                    source,
+                    outcome: Outcome::Planned,
+                });
+            }
+        }
+    }
+
+    fn add_backups(&mut self, history: &[Backup]) {
+        // The inventory leaves out what a job can do without once its node is lost.
+        let is_saved_path = |item: &&Item| {
+            item.node == self.old
+                && item.content().is_some()
+                && matches!(item.source, Source::Path { .. })
+        };
+        let last =
+            history.iter().find(|backup| backup.items().iter().any(|item| is_saved_path(&item)));
+        for item in last.into_iter().flat_map(Backup::items).filter(is_saved_path) {
+            if self
+                .manifest
+                .items
+                .iter()
+                .all(|known| !overlap(known.source.name(), item.source.name()))
+            {
+                self.manifest.items.push(item.clone());
+            }
+        }
+        for item in &mut self.manifest.items {
+            let id = item.data_id();
+            let saved = history.iter().filter_map(|backup| {
+                Some((
+                    &backup.summary,
+                    backup.items().iter().find(|other| other.data_id() == id)?.content()?,
+                ))
+            });
+            let Some(((backup, content), id)) =
+                saved.min_by_key(|(backup, _)| backup.damaged).zip(id.clone())
+            else {
+                continue;
+            };
+            self.notices.extend(content.defect.iter().map(|why| format!("{}: {why}", item.source)));
+            self.sources.insert(id, LastBackup { id: backup.id.clone(), time: backup.time });
+            item.outcome = Outcome::Saved(content.clone());
+        }
+    }
+
+    /// Returns the nodes that can take data, the new one first.
+    fn choose_new(
+        &mut self,
+        Reader { core, now, .. }: Reader<'_>,
+        named: Option<&str>,
+    ) -> Result<Vec<NodeId>, ServiceError> {
+        let mut cards = available(core);
+        cards.remove(&self.old);
+        let by_name = |text: &str| {
+            Some(Vec::from_iter(cards.iter().filter(|(_, card)| card.name == text)))
+                .filter(|all| all.len() == 1)
+                .map(|all| *all[0].0)
+        };
+        let named = named
+            .map(|text| {
+                by_name(text).map_or_else(|| find(core, now.moment, text).map(|view| view.id), Ok)
+            })
+            .transpose()?;
+        let begun = self.record.new.filter(|node| !core.state().is_out(node));
+        if let Some((begun, _)) =
+            begun.zip(named).filter(|(begun, named)| begun != named && self.record.has_moved_jobs)
+        {
+            return Err(refusal(
+                "changed_before",
+                format!("{} has already taken its place", core.node_name(&begun)),
+                "repeat the command without a new node",
+            ));
+        }
+        let saved = self
+            .manifest
+            .items
+            .iter()
+            .filter(|item| item.content().is_some() && !self.record.has_moved_jobs)
+            .map(|item| item.source.name());
+        let guarded =
+            saved.into_iter().find(|name| name.starts_with('/') && is_guarded(name, Use::Write));
+        let may_have_paths =
+            |node: &NodeId| guarded.is_none() || *node == core.me() || cards[node].trusts_jobs;
+        let (wanted, mut order) = (named.or(begun), Vec::from_iter(cards.keys().copied()));
+        order.sort_by_key(|node| {
+            let (card, is_unfit) = (&cards[node], core.node_conditions(node).next().is_some());
+            let plain = card.volumes.values().filter(|copy| copy.mirror.is_none()).count();
+            let suits = (
+                !may_have_paths(node),
+                card.witness || card.cordoned,
+                is_unfit,
+                card.name != self.manifest.node_name(&self.old),
+            );
+            (
+                Some(*node) != wanted,
+                suits,
+                plain + core.state().held_by(node).count(),
+                *node != core.me(),
+            )
+        });
+        self.new = wanted.or(order.first().copied()).unwrap_or(core.me());
+        let name = core.node_name(&self.new);
+        if !cards.contains_key(&self.new) {
+            return Err(refusal(
+                "unreachable_node",
+                format!("{name} cannot take over"),
+                "choose a node that is reachable, upgraded and not cordoned",
+            ));
+        }
+        if let Some(path) = guarded.as_ref().filter(|_| !may_have_paths(&self.new)) {
+            return Err(crate::jobs::grants::denial("the restore", path, &name));
+        }
+        if self.record.new.replace(self.new) != Some(self.new) && !self.record.has_moved_jobs {
+            self.record.paths.clear();
+        }
+        Ok(order)
+    }
+
+    /// A node holds one copy of a volume, so another replica's copy can be in the way.
+    fn choose_homes(
+        &mut self,
+        candidates: &[NodeId],
+        volumes: &[VolumeView],
+    ) -> Result<(), ServiceError> {
+        for item in &self.manifest.items {
+            let Source::Volume { copy, .. } = &item.source else { continue };
+            let is_free = |node: &&NodeId| {
+                let mut others = view_of(volumes, copy).into_iter().flat_map(|view| &view.copies);
+                !others.any(|other| {
+                    other.node_id == **node && other.key() != copy.id && other.is_needed()
+                })
+            };
+            let none = || {
+                refusal(
+                    "no_node",
+                    format!("every other node has its own copy of {}", item.source),
+                    "join a new node first",
+                )
+            };
+            let home = self
+                .homes
+                .get(&copy.id)
+                .or_else(|| candidates.iter().find(is_free))
+                .copied()
+                .ok_or_else(none)?;
+            self.homes.insert(copy.id, home);
+        }
+        Ok(())
+    }
+
+    /// A job on the new node may have its own data at the same path.
+    fn spare_used_paths(&mut self) {
+        let there = self.manifest.jobs.iter().filter(|job| job.nodes.contains(&self.new));
+        let used = Vec::from_iter(there.flat_map(|job| job.spec.written_paths()));
+        for item in &mut self.manifest.items {
+            if let Source::Path { path, .. } = &item.source
+                && !self.record.paths.contains(path)
+                && used.iter().any(|other| overlap(path, other))
+            {
+                self.notices.push(format!("a job uses {path} on the new node; choose another node, or restore it with `starling backup restore --volume {path} --as NAME`"));
+                item.outcome = Outcome::Omitted(String::new());
+            }
+        }
+    }
+
+    fn select_jobs(&mut self) {
+        let mut jobs = std::mem::take(&mut self.manifest.jobs);
+        for job in &mut jobs {
+            // The inventory does not list a removed node.
+            job.nodes.extend(
+                job.spec
+                    .groups
+                    .iter()
+                    .filter_map(|group| group.pinned_node())
+                    .filter(|node| *node == self.old),
+            );
+        }
+        jobs.retain(|job| {
+            let can_start = !job.is_over
+                || job.spec.kind == JobKind::Service
+                || job.spec.schedule.is_some()
+                || job.spec.project().is_some()
+                || self.record.stopped.contains(&job.last);
+            let runs_elsewhere =
+                !job.is_over && !job.nodes.is_empty() && !job.nodes.contains(&self.old);
+            let is_stranded = !job.is_over
+                && (self.lacking(job).is_some()
+                    || (job.spec.runs_once()
+                        && job.spec.project_service().is_some()
+                        && job.nodes == [self.old].into()));
+            !self.record.has_moved_jobs
+                && can_start
+                && !runs_elsewhere
+                && (is_stranded
+                    || self.record.stopped.contains(&job.last)
+                    || self.moved(job) != job.spec.as_asked())
+        });
+        let lacking = BTreeSet::from_iter(jobs.iter().filter_map(|job| self.lacking(job)));
+        self.lost.extend(
+            lacking
+                .into_iter()
+                .filter(|path| self.manifest.items.iter().all(|item| item.source.name() != *path)),
+        );
+        self.manifest.jobs = jobs;
+    }
+
+    pub(super) fn moved(&self, job: &Job) -> JobSpec {
+        let mut spec = job.spec.as_asked();
+        relocate(&self.manifest, &self.nodes, job, &mut spec);
+        spec
+    }
+
+    /// A path of the old node without which the job must not start.
+    pub(super) fn lacking(&self, job: &Job) -> Option<String> {
+        missing_path(&self.manifest, job)
+            .filter(|_| job.nodes == [self.old].into() && !job.spec.global)
+    }
+
+    pub(super) fn report(&self) -> ReplaceReport {
+        let (new, name) = (self.nodes.name(&self.old).to_owned(), |node: &NodeId| {
+            self.nodes.name(node).to_owned()
+        });
+        let open = self.manifest.items.iter().filter(|item| !matches!(&item.source, Source::Path { path, .. } if self.record.has_moved_jobs || self.record.paths.contains(path)));
+        let data = open.map(|item| ReplacedData {
+            name: item.source.name(),
+            node: if let Source::Volume { copy, .. } = &item.source {
+                name(&self.homes[&copy.id])
+            } else {
+                new.clone()
+            },
+            backup: item
+                .content()
+                .and(item.data_id())
+                .and_then(|id| self.sources.get(&id).cloned()),
+        });
+        let lost = self.lost.iter().map(|name| ReplacedData {
+            name: name.clone(),
+            node: new.clone(),
+            backup: None,
+        });
+        ReplaceReport {
+            old: self.manifest.node_name(&self.old).to_owned(),
+            data: data.chain(lost).collect(),
+            jobs: self.manifest.jobs.iter().map(|job| job.spec.reference()).collect(),
+            notices: self.notices.clone(),
+            new,
+        }
+    }
+}

@@ -1,0 +1,143 @@
+"""`node replace`, and putting one file back."""
+
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+from ..cluster import ALL_CLIENTS, install_clients
+from ..common import wait_until
+from ..compose.steps import Workstation, cut_power, home_project, service
+from ..data.steps import expect_output, expect_rows, on, start_database
+from ..volumes.steps import (
+    BUSYBOX,
+    archives,
+    daemon,
+    eventually,
+    expect_error,
+    record,
+    start_service,
+)
+from .machines import restic_delayed
+from .repositories import nas_repository
+from .steps import SETUP, back_up, configure, install, new_volume, start_db, wait_until_lost
+
+WORKSTATIONS = replace(
+    SETUP,
+    flags=ALL_CLIENTS.flags,
+    hosts=[Workstation] * 2,
+    install=lambda: (install(), install_clients(), archives()),
+)
+
+
+@pytest.fixture
+def cluster_setup():
+    return WORKSTATIONS
+
+
+def start_project(cluster, host):
+    project = home_project(cluster, "blog", host)
+    project.write({"data/rows": "old\n", ".env": "TAG=1\n", "config/web.vars": "COLOUR=blue\n"})
+    web = service(volumes=["./data:/data"], env_file="config/web.vars", restart="always")
+    project.define({"web": web, "once": service(volumes=["./data:/data"])})
+    project.up()
+    return project
+
+
+def test_one_file_is_put_back(cluster, repository):
+    n1, n2 = cluster.hosts
+    files, odd = new_volume(cluster, n2), "docs/2027/a [draft]*.txt"
+    (files / odd).parent.mkdir(parents=True)
+    for name in (odd, "docs/2027/a d.txt"):
+        (files / name).write_text("text")
+    start_db(cluster, n2)
+    project = start_project(cluster, n1)
+    back_up(n1)
+
+    (files / "rows").write_text("bad")
+    (files / "docs").rename(files / "moved")
+    restore = ["backup", "restore", "--volume=ledger", "--path"]
+    for path in ("rows", odd):
+        n1.cli(*restore, path)
+    expect_rows(cluster)
+    assert [file.read_text() for file in files.glob("rows.before-restore-*")] == ["bad"]
+    assert list(files.glob("docs/*/*")) == [files / odd]
+    expect_error(n1, "no_such_file", *restore, "absent")
+    expect_error(n1, "bad_request", *restore, "../rows")
+    (files / "docs").rename(files / "again")
+    (files / "docs").symlink_to("moved")
+    expect_error(n1, "backup_failed", *restore, odd)
+
+    for name, content in (("data/rows", "old\n"), (".env", "TAG=1\n")):
+        (project.files / name).unlink()
+        project.cli("backup", "restore", "--path", name)
+        assert (project.files / name).read_text() == content
+    expect_error(n1, "bad_backup", "restore", repository.url)
+
+
+@pytest.mark.fresh_cluster
+def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
+    new, old = cluster.hosts
+    configure(old, nas_repository(cluster.scratch))
+    old.cli("node", "label", old.name, "disk=fast")
+    start_database(cluster, old, "--constraint=node.labels.disk==fast")
+    old.cli("image", "load", "-i", archives()["stateful"])
+    start_service(cluster, "anonymous", *on(old), image="stateful", through=old)
+    expect_output(old, "anonymous", "echo old | tee /data/rows", "old")
+    start_database(cluster, old, *on(old), name="stopped", volume="archive")
+    old.cli("stop", "stopped")
+    start_project(cluster, old)
+    box = ["--name=box", "--restart=always", "-v", "archive:/data", BUSYBOX, *daemon()]
+    cluster.docker(old).cli("run", "-d", *box)
+    backup = back_up(old)["id"]
+    old.cli("exec", "db", "sh", "-ec", record("rows", "late"))
+    start_database(cluster, old, name="unsaved", volume="recent")
+
+    command = ["node", "replace", old.name]
+    expect_error(new, "node_alive", *command)
+    cut_power(old)
+    wait_until_lost(new, old)
+    plan = {data["name"]: data["backup"] for data in new.json(*command, "--dry-run")["data"]}
+    assert (plan["ledger"]["id"], plan["recent"]) == (backup, None)
+    expect_error(new, "no_backup", *command)
+
+    def is_removed():
+        return len(new.listed("nodes")) == 1
+
+    argv = [*new.prefix, new.binary, *command, "--yes"]
+    with restic_delayed(new, "--target") as wait_for_restic, subprocess.Popen(argv, env=new.env):
+        wait_for_restic()
+        new.cli("down")
+    new.up()
+    wait_until_lost(new, old)
+    with subprocess.Popen(argv, env=new.env):
+        try:
+            wait_until("the removal", is_removed, 120, interval=0.02)
+        finally:
+            new.power_off()
+    new.boot()
+    new.cli(*command, "--yes", timeout=120)
+
+    assert new.running_on("stopped") == []
+    new.cli("start", "stopped")
+    for task in ("db", "anonymous", "stopped", "blog-web", "blog-once"):
+        expect_rows(cluster, task=task)
+    docker = cluster.docker(new)
+    eventually("the container", lambda: docker.output("exec", "box", "cat", "/data/rows"), "old")
+    assert new.running_on("unsaved") == []
+    project = home_project(cluster, "blog", new)
+    assert (project.files / ".env").exists()
+    project.up()
+    expect_output(new, "blog-web", "echo $COLOUR; cat /data/rows", "blue old")
+
+    for task in ("db", "blog-web"):
+        new.cli("exec", task, "sh", "-ec", record("rows", "new"))
+    new.cli(*command, "--yes")
+    old.boot()
+    eventually("its tasks to end", lambda: old.processes("sleep", "1d"), [])
+    assert "old\nlate\n" in [file.read_text() for file in old.find("rows")]
+    for task in ("db", "blog-web"):
+        expect_rows(cluster, "old new", task)
+    new.cli("volume", "abandon", "recent")
+    expect_rows(cluster, "", "unsaved")
+    assert len(back_up(new)["project_files"]) == 3
