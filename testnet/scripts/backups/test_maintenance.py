@@ -60,6 +60,17 @@ def test_backup_whose_data_is_gone_stays_a_problem_until_it_is_removed(cluster, 
     n1.cli("backup", "verify")
 
 
+def test_unreadable_snapshot_is_set_aside(cluster, repository, n1):
+    new_volume(cluster, n1)
+    older = back_up(n1)["id"]
+    back_up(n1)
+    flip_a_byte(max(repository.files.glob("snapshots/*"), key=os.path.getmtime))
+    shutil.rmtree(n1.path(n1.data / "run/restic-cache"))
+    expect_error(n1, "ambiguous", "backup", "restore", "--volume=ledger", "--as=other")
+    assert [older, back_up(n1)["id"]] == backup_ids(n1)
+    n1.cli("backup", "verify")
+
+
 @pytest.mark.breadth
 def test_schedule_finds_damage_without_a_backup(cluster, repository):
     n1 = cluster.first

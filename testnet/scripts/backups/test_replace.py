@@ -1,12 +1,13 @@
 """`node replace`, and putting one file back."""
 
+import json
 import subprocess
 from dataclasses import replace
 
 import pytest
 
 from ..cluster import ALL_CLIENTS, install_clients
-from ..common import wait_until
+from ..common import run
 from ..compose.steps import Workstation, cut_power, home_project, service
 from ..data.steps import expect_output, expect_rows, on, start_database
 from ..volumes.steps import (
@@ -44,6 +45,12 @@ def start_project(cluster, host):
     return project
 
 
+def snapshot_of(repository, volume):
+    restic = ["restic", "--no-cache", "-r", repository.url, *repository.access]
+    listed = run(*restic, "snapshots", "--json", f"--tag=source={volume}")
+    return json.loads(listed.stdout)[-1]["short_id"]
+
+
 def test_one_file_is_put_back(cluster, repository):
     n1, n2 = cluster.hosts
     files, odd = new_volume(cluster, n2), "docs/2027/a [draft]*.txt"
@@ -78,7 +85,8 @@ def test_one_file_is_put_back(cluster, repository):
 @pytest.mark.fresh_cluster
 def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
     new, old = cluster.hosts
-    configure(old, nas_repository(cluster.scratch))
+    repository = nas_repository(cluster.scratch)
+    configure(old, repository)
     old.cli("node", "label", old.name, "disk=fast")
     start_database(cluster, old, "--constraint=node.labels.disk==fast")
     old.cli("image", "load", "-i", archives()["stateful"])
@@ -101,21 +109,18 @@ def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
     assert (plan["ledger"]["id"], plan["recent"]) == (backup, None)
     expect_error(new, "no_backup", *command)
 
-    def is_removed():
-        return len(new.listed("nodes")) == 1
-
+    # It stops before it has changed anything, and then between two volumes.
     argv = [*new.prefix, new.binary, *command, "--yes"]
-    with restic_delayed(new, "--target") as wait_for_restic, subprocess.Popen(argv, env=new.env):
-        wait_for_restic()
-        new.cli("down")
-    new.up()
-    wait_until_lost(new, old)
-    with subprocess.Popen(argv, env=new.env):
-        try:
-            wait_until("the removal", is_removed, 120, interval=0.02)
-        finally:
-            new.power_off()
-    new.boot()
+    for word in ("--target", snapshot_of(repository, "ledger")):
+        with restic_delayed(new, word) as wait_for_restic, subprocess.Popen(argv, env=new.env):
+            try:
+                wait_for_restic()
+                if word != "--target":
+                    expect_rows(cluster, task="blog-once")
+            finally:
+                new.cli("down")
+        new.up()
+    assert (len(new.listed("nodes")), new.running_on("db")) == (1, [])
     new.cli(*command, "--yes", timeout=120)
 
     assert new.running_on("stopped") == []

@@ -81,15 +81,16 @@ pub(super) async fn estimate(
     backups: &Backups,
     request: Request,
 ) -> Result<Vec<String>, ServiceError> {
-    let (restic, mut slow) = (Restic::new(&backups.agent, &request.site).await?, Vec::new());
+    let restic = Restic::new(&backups.agent, &request.site).await?;
     let capture = Capture { backups, request: &request, restic, progress: &Progress::NONE };
+    let mut all = Vec::new();
     let mut outcomes = vec![Outcome::Planned; request.sources.len()];
     for indices in writers::groups(&backups.agent, &request.sources).await? {
         let (_, group) = capture.open_group(&indices, &mut outcomes).await;
         let names = group.names();
-        slow.extend(group.is_too_slow().await.is_ok_and(|is_slow| is_slow).then_some(names));
+        all.push(async move { group.is_too_slow().await.ok()?.then_some(names) });
     }
-    Ok(slow)
+    Ok(futures::future::join_all(all).await.into_iter().flatten().collect())
 }
 
 impl Capture<'_> {

@@ -17,6 +17,7 @@ use super::failed;
 use super::manifest::{FORMAT, Item, Manifest, Source};
 use super::operation::Progress;
 use super::restic::{Restic, memory_file};
+use super::restic_errors::Fault;
 use crate::error::{ErrorKind, ServiceError};
 
 const MARK: &str = "starling";
@@ -71,31 +72,41 @@ impl Snapshot {
 }
 
 #[derive(Default)]
-pub(super) struct Catalog(pub(super) Vec<Snapshot>);
+pub(super) struct Catalog {
+    pub(super) snapshots: Vec<Snapshot>,
+    /// restic only warns of a snapshot that it cannot read.
+    pub(super) has_gaps: bool,
+}
 
 impl Catalog {
     pub(super) async fn read(restic: &Restic) -> Result<Self, ServiceError> {
-        let listed = restic.query(&["snapshots", "--json", "--no-lock", "--tag", MARK]).await?;
-        serde_json::from_slice::<Option<_>>(&listed)
-            .map(|all| Self(all.unwrap_or_default()))
-            .map_err(failed)
+        Self::list(restic, &["--tag", MARK]).await
+    }
+
+    pub(super) async fn list(restic: &Restic, flags: &[&str]) -> Result<Self, ServiceError> {
+        let ended =
+            restic.try_query(&[&["snapshots", "--json", "--no-lock"], flags].concat()).await?;
+        let has_gaps = ended.errors.mentioned == Some(Fault::Damaged);
+        let all = serde_json::from_slice::<Option<_>>(&restic.output_of(ended)?).map_err(failed)?;
+        Ok(Self { snapshots: all.unwrap_or_default(), has_gaps })
     }
 
     /// The oldest comes first.
     pub(super) fn backups(&self) -> Vec<BackupSummary> {
-        let mut all = Vec::from_iter(self.0.iter().filter_map(Snapshot::summary));
+        let mut all = Vec::from_iter(self.snapshots.iter().filter_map(Snapshot::summary));
         all.sort_by_key(|backup| backup.time);
         all
     }
 
     pub(super) fn has(&self, id: &str) -> bool {
-        self.0.iter().any(|snapshot| snapshot.id.starts_with(id))
+        self.snapshots.iter().any(|snapshot| snapshot.id.starts_with(id))
     }
 
     /// The latest snapshot of each image in the backups of a cluster.
     pub(super) fn images(&self, cluster: &str) -> BTreeMap<Digest, String> {
-        let mut own =
-            Vec::from_iter(self.0.iter().filter(|snapshot| snapshot.value("cluster") == cluster));
+        let mut own = Vec::from_iter(
+            self.snapshots.iter().filter(|snapshot| snapshot.value("cluster") == cluster),
+        );
         own.sort_by_key(|snapshot| snapshot.value("time").parse::<u64>().ok());
         let tagged = own
             .into_iter()
@@ -120,7 +131,7 @@ impl Catalog {
         let is_it = |snapshot: &&Snapshot| {
             snapshot.value("backup") == backup && snapshot.summary().is_some()
         };
-        self.0.iter().find(is_it).map(|snapshot| &*snapshot.id)
+        self.snapshots.iter().find(is_it).map(|snapshot| &*snapshot.id)
     }
 
     pub(super) async fn load(

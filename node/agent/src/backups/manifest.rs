@@ -129,6 +129,9 @@ pub(super) struct Content {
     pub(super) root: Option<RootMetadata>,
     /// The directories above a path, from its parent up. Null where the agent cannot read one.
     pub(super) ancestors: Vec<Option<RootMetadata>>,
+    /// Set for a path that is known not to be on a share.
+    #[serde(default)]
+    pub(super) is_local: bool,
     pub(super) pause_ms: u64,
     /// Why it may be inconsistent for its application.
     pub(super) defect: Option<String>,

@@ -13,6 +13,7 @@ mod drill;
 mod history;
 mod inventory;
 mod manifest;
+mod moves;
 mod node_map;
 mod operation;
 mod relay;

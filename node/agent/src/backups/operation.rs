@@ -65,11 +65,11 @@ pub(super) enum Call {
     Estimate(capture::Request),
     /// With the start of a backup's id.
     Verify(Site, Option<String>),
-    Prune(PruneRequest),
+    Prune(Site, PruneRequest),
     Processes,
     /// Returns once the node knows that the cluster is a drill.
     AwaitDrill,
-    /// Whether the path is on a network file system, and whether it exists.
+    /// Whether the path is on a network file system, and whether it has data.
     Locate(String),
 }
 
@@ -129,7 +129,9 @@ impl Backups {
                 Call::Verify(site, id) => {
                     value(self.verify_here(site, id.as_deref(), progress).await?)
                 }
-                Call::Prune(request) => value(self.prune_here(request, progress).await?),
+                Call::Prune(site, request) => {
+                    value(self.prune_here(site, request, progress).await?)
+                }
                 Call::Processes => value(blocking(Processes::of_this_host).await?),
                 Call::AwaitDrill => value(self.await_drill().await?),
                 Call::Locate(path) => {

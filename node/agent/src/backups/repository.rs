@@ -9,7 +9,7 @@ mod integrity;
 pub(super) mod locks;
 mod retention;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,6 +21,7 @@ use self::health::Health;
 pub(super) use self::integrity::Depth;
 use super::catalog::Catalog;
 use super::manifest::Item;
+use super::moves::Moves;
 use super::operation::Progress;
 use super::restic::{Restic, Site};
 use super::{Backups, history};
@@ -39,10 +40,29 @@ impl KnownItems {
 pub(super) struct Backup {
     pub(super) summary: BackupSummary,
     /// `None` if its manifest cannot be read.
-    pub(super) items: Option<Arc<[Item]>>,
+    pub(super) items: Option<Vec<Item>>,
+    /// Its snapshots that lack data.
+    pub(super) lost: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Quality {
+    Damaged,
+    /// Its backup command has failed.
+    Doubtful,
+    Good,
 }
 
 impl Backup {
+    /// `None` if the item was not saved.
+    pub(super) fn quality(&self, item: &Item) -> Option<Quality> {
+        Some(match item.content()? {
+            _ if item.snapshot().is_some_and(|id| self.lost.contains(id)) => Quality::Damaged,
+            content if content.defect.is_some() => Quality::Doubtful,
+            _ => Quality::Good,
+        })
+    }
+
     pub(super) fn items(&self) -> &[Item] {
         self.items.as_deref().unwrap_or_default()
     }
@@ -58,6 +78,9 @@ pub(super) struct Repository<'a> {
     pub(super) cluster: String,
     pub(super) origin: Origin,
     pub(super) health: Health,
+    moves: Moves,
+    /// The snapshots that the last check could not read.
+    unreadable: Vec<String>,
     /// The snapshots that a running backup needs. It shares those of images with earlier ones.
     pub(super) in_use: Vec<String>,
 }
@@ -102,6 +125,8 @@ impl<'a> Repository<'a> {
             origin: origin.unwrap_or_default(),
             health: if backups.is_configured(&site).await { health } else { Health::default() },
             in_use: Vec::new(),
+            unreadable: Vec::new(),
+            moves: backups.agent.store.look(|core, _| Moves::of(core)).await?,
             backups,
             progress,
             site,
@@ -139,10 +164,16 @@ impl<'a> Repository<'a> {
         Ok(items)
     }
 
+    /// Each path has the node that it is on now.
     pub(super) async fn read_all(&self, summaries: Vec<BackupSummary>) -> Vec<Backup> {
         let mut all = Vec::new();
         for summary in summaries {
-            all.push(Backup { items: self.items(&summary).await.ok(), summary });
+            let mut items = self.items(&summary).await.ok().map(|items| items.to_vec());
+            items.iter_mut().flatten().for_each(|item| item.node = self.moves.node_of(item));
+            let snapshots = items.iter().flatten().filter_map(Item::snapshot);
+            let lost =
+                snapshots.filter(|id| self.health.lost.contains(*id)).map(str::to_owned).collect();
+            all.push(Backup { summary, items, lost });
         }
         all
     }

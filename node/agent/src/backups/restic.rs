@@ -184,7 +184,11 @@ impl Restic {
     }
 
     pub(super) async fn query(&self, arguments: &[&str]) -> Result<Vec<u8>, ServiceError> {
-        self.run_within(self.command(arguments), LIST_WITHIN, ("", &Progress::NONE)).await
+        self.output_of(self.try_query(arguments).await?)
+    }
+
+    pub(super) async fn try_query(&self, arguments: &[&str]) -> Result<Ended, ServiceError> {
+        self.execute(self.command(arguments), LIST_WITHIN, ("", &Progress::NONE)).await
     }
 
     /// For a command whose failure is a result too.

@@ -26,7 +26,7 @@ pub(super) enum Fault {
 }
 
 /// In lower case. Of several faults, the least is the cause.
-const MESSAGES: [(&str, Fault); 13] = [
+const MESSAGES: [(&str, Fault); 15] = [
     ("no space left", Fault::Full),
     ("insufficient storage", Fault::Full),
     ("quota exceeded", Fault::Full),
@@ -37,6 +37,8 @@ const MESSAGES: [(&str, Fault); 13] = [
     ("repository contains errors", Fault::Damaged),
     ("loadindex returned errors", Fault::Damaged),
     ("not found", Fault::Damaged),
+    ("could not load snapshot", Fault::Damaged),
+    ("failed to load snapshot", Fault::Damaged),
     ("verification failed", Fault::Damaged),
     ("invalid data returned", Fault::Damaged),
     ("hash of data does not match", Fault::Damaged),
@@ -46,7 +48,7 @@ const MESSAGES: [(&str, Fault); 13] = [
 pub(super) struct Errors {
     last: VecDeque<String>,
     pub(super) mentioned: Option<Fault>,
-    /// The ids in lines about packs.
+    /// The first id of each line about a pack. The others are those of its contents.
     pub(super) packs: BTreeSet<String>,
 }
 
@@ -61,7 +63,8 @@ impl Errors {
         self.mentioned = named.map(|(_, fault)| *fault).chain(self.mentioned).min();
         if lower.contains("pack") {
             let ids = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| is_id(word));
-            self.packs.extend(ids.take(PACKS_MAX - self.packs.len()).map(str::to_owned));
+            self.packs
+                .extend(ids.take(usize::from(self.packs.len() < PACKS_MAX)).map(str::to_owned));
         }
         self.last.extend(text_of(line));
         self.last.drain(..self.last.len().saturating_sub(LINES_KEPT));
@@ -151,8 +154,9 @@ mod tests {
     #[test]
     fn what_is_kept_is_bounded() {
         let mut errors = Errors::default();
-        (0..1000)
-            .for_each(|n| errors.add(&format!("Pack {n:064x}, ../{n:065x} {}", "é".repeat(n))));
+        (0..1000).for_each(|n| {
+            errors.add(&format!("../{n:065x} Pack {n:064x}, blob f{n:063x} {}", "é".repeat(n)))
+        });
         assert_eq!(errors.packs, (0..PACKS_MAX).map(|n| format!("{n:064x}")).collect());
         assert!(errors.text().chars().count() <= LINES_KEPT * 301);
     }

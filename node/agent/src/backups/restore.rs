@@ -27,6 +27,7 @@ use starling_core::Core;
 use starling_core::effect::{Ack, Description};
 
 use super::manifest::{Content, Item, Manifest, Outcome, Source, name_of};
+use super::moves::Record;
 use super::node_map::NodeMap;
 use super::operation::{Call, Progress};
 use super::repository::Repository;
@@ -51,6 +52,8 @@ struct Restore {
     progress: Progress,
     /// The nodes that can take data.
     cards: BTreeMap<NodeId, NodeCard>,
+    /// Whether the original cluster may be using the same shares.
+    is_beside_original: bool,
     report: RestoreReport,
 }
 
@@ -116,12 +119,14 @@ impl Restore {
         site: Site,
         progress: &Progress,
     ) -> Result<Self, ServiceError> {
-        let cards = backups.agent.store.look(|core, _| available(core)).await?;
+        let (cards, is_beside_original) =
+            backups.agent.store.look(|core, _| (available(core), core.state().is_drill())).await?;
         Ok(Self {
             backups: backups.clone(),
             principal,
             site,
             progress: progress.clone(),
+            is_beside_original,
             cards,
             report: RestoreReport::default(),
         })
@@ -134,12 +139,15 @@ impl Restore {
             return Err(not_empty("it has jobs; `starling ps -a` lists them".to_owned()));
         }
         let repository = Repository::open(&backups, self.site.clone(), &progress).await?;
+        if request.backup.id.is_none() {
+            choice::check_listing(&repository)?;
+        }
         let backup = match (&request.backup.id, &request.volume) {
             (Some(id), _) => repository.catalog.find(Some(id))?,
             (None, Some(wanted)) => {
                 choice::for_volume(&repository, wanted, request.backup.repository.is_some()).await?
             }
-            (None, None) => choice::for_cluster(&repository).await?,
+            (None, None) => choice::for_cluster(&repository)?,
         };
         let mut manifest = repository.catalog.load(&repository.restic, &backup).await?;
         request.exclude.iter().try_for_each(|name| leave_out(&mut manifest, name))?;
@@ -151,7 +159,8 @@ impl Restore {
         }
         repository.catalog.check_snapshots(&manifest.items)?;
         let origin = self.origin(backup, &mut manifest, &request).await?;
-        self.report.drill = origin.is_drill;
+        (self.report.drill, self.is_beside_original) =
+            (origin.is_drill, origin.is_drill || origin.is_fork);
         self.cluster(manifest, origin).await
     }
 
@@ -210,6 +219,10 @@ impl Restore {
             original.held.iter().all(|address| FloatingAddress::object(*address) != *name)
         });
         self.report.notices.extend(original.notices());
+        if drill.members.values().all(|member| member.addresses.is_empty()) && addresses.is_empty()
+        {
+            self.report.notices.push("an earlier version made this backup, so the original cluster cannot be looked for; make sure that it is off".to_owned());
+        }
         Ok(Origin {
             is_drill: false,
             since: Some(wall_now()),
@@ -218,14 +231,17 @@ impl Restore {
         })
     }
 
-    /// Production may have the same path on the same server.
     async fn check_unshared(&self, node: NodeId, path: &str) -> Result<(), ServiceError> {
-        let (agent, locate) = (&self.backups.agent, Call::Locate(path.to_owned()));
-        if agent.store.look(|core, _| core.state().is_drill()).await?
-            && self.backups.call::<Location>(node, locate, &self.progress).await?.is_shared
-        {
-            super::refuse_in_drill(agent, &format!("does not write to the share with {path}"))
-                .await?;
+        let locate =
+            self.backups.call::<Location>(node, Call::Locate(path.to_owned()), &self.progress);
+        if self.is_beside_original && locate.await?.is_shared {
+            let complaint = Complaint::new(
+                "shared_path",
+                format!("{path} is on a share, which the original cluster may be using"),
+            );
+            return Err(ServiceError::conflict(
+                complaint.hint(format!("restore it with --volume {path} --as NAME")),
+            ));
         }
         Ok(())
     }
@@ -303,7 +319,7 @@ impl Restore {
                     Ok(()) => {}
                     Err(error) if error.code() == "no_restic" => return Err(error),
                     Err(error)
-                        if error.code() == "drill"
+                        if error.code() == "shared_path"
                             || (item.source.is_definition()
                                 && error.code() == "host_path_denied") =>
                     {
@@ -338,6 +354,21 @@ impl Restore {
                 "this cluster is production: backups, alerts and schedules continue".to_owned()
             }
         });
+        for (old, new) in &nodes.successors {
+            let restored = manifest.items.iter().filter(|item| {
+                item.node == *old
+                    && item.content().is_some()
+                    && matches!(item.source, Source::Path { .. })
+            });
+            let paths = restored
+                .map(|item| (item.source.name(), item.snapshot().map(str::to_owned)))
+                .collect();
+            let record =
+                Record { new: Some(*new), paths, has_moved_jobs: true, ..Record::default() };
+            if old != new && !record.paths.is_empty() {
+                self.backups.stage(Record::object(old), Some(record), &mut commit).await?;
+            }
+        }
         self.backups.stage(Origin::object(), Some(origin), &mut commit).await?;
         if let Some(settings) = manifest.settings
             && self.backups.configured().await.is_err()
@@ -437,9 +468,7 @@ impl Restore {
                     .await
             }
             Source::Path { path, .. } => {
-                if self.report.drill {
-                    self.check_unshared(node, &path).await?;
-                }
+                self.check_unshared(node, &path).await?;
                 self.unpack(node, content, Destination::Path(path)).await
             }
             Source::Volume { copy, replication } => {

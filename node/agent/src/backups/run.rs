@@ -217,11 +217,16 @@ impl Run<'_> {
             self.capture().await;
         }
         let mut is_intact = self.repository.check(Depth::Structure).await.map_err(cause);
-        if is_intact == Ok(false)
+        // Earlier damage also counts if this check could not finish.
+        if self.repository.health.damage.is_some()
             && let Err(why) = self.heal(&plan).await.map_err(cause)
         {
             self.manifest.failures.push(format!("the repository is damaged: {why}"));
             self.repository.health.damaged.insert(self.summary.id.clone());
+            self.repository
+                .health
+                .lost
+                .extend(self.manifest.items.iter().filter_map(Item::snapshot).map(str::to_owned));
             is_intact = Err(why);
         }
         self.publish().await?;
@@ -316,7 +321,27 @@ impl Run<'_> {
     async fn publish(&mut self) -> Result<(), ServiceError> {
         let is_deleted =
             |item: &Item| matches!(&item.outcome, Outcome::Omitted(why) if why == DELETED);
-        self.manifest.items.retain(|item| !(item.source.is_definition() && is_deleted(item)));
+        // A project need not have every file that it could, but one that it had is missed.
+        let earlier = self.repository.read_all(self.repository.own_history()).await;
+        let was_saved = |item: &Item| {
+            earlier
+                .iter()
+                .flat_map(|backup| backup.items())
+                .any(|old| old.content().is_some() && old.data_id() == item.data_id())
+        };
+        self.manifest
+            .items
+            .retain(|item| !(item.source.is_definition() && is_deleted(item)) || was_saved(item));
+        // The other side of a partition may have taken its snapshots for abandoned.
+        self.repository.reload().await?;
+        for item in self
+            .manifest
+            .items
+            .iter_mut()
+            .filter(|item| item.snapshot().is_some_and(|id| !self.repository.catalog.has(id)))
+        {
+            item.outcome = Outcome::Failed("its snapshot was deleted meanwhile".to_owned());
+        }
         let slow = self
             .manifest
             .items

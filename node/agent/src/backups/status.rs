@@ -122,6 +122,19 @@ pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {
     }
 }
 
+/// The report for users. A volume that was created again has no backup yet.
+pub(crate) fn view(core: &Core, now: WallTime) -> BackupStatus {
+    let mut status = report(core, now);
+    for volume in core.volume_views() {
+        let created =
+            volume.copies.iter().filter(|copy| copy.is_needed()).map(|copy| copy.created).min();
+        if status.volumes.get(&volume.reference()).is_some_and(|last| Some(last.time) < created) {
+            status.volumes.remove(&volume.reference());
+        }
+    }
+    status
+}
+
 pub(crate) fn conditions(core: &Core, now: WallTime) -> Vec<Condition> {
     let BackupStatus { configured, drill, last_complete, next, problem, .. } = report(core, now);
     let last = last_complete.map_or_else(

@@ -43,7 +43,7 @@ pub(super) enum Root {
 pub(super) struct Location {
     /// Whether other machines may have the same files.
     pub(super) is_shared: bool,
-    pub(super) exists: bool,
+    pub(super) has_data: bool,
 }
 
 impl Location {
@@ -56,7 +56,8 @@ impl Location {
             path.ancestors().find(|above| above.exists()).ok_or(io::ErrorKind::NotFound)?;
         Ok(Self {
             is_shared: SHARED.contains(&rustix::fs::statfs(nearest)?.f_type.into()),
-            exists: nearest == path,
+            has_data: path.is_file()
+                || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()),
         })
     }
 }

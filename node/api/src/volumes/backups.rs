@@ -196,8 +196,7 @@ pub struct ReplaceReport {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplacedData {
     pub name: String,
-    /// The node that gets it.
-    pub node: String,
+
     /// Later changes are lost. Without a backup, all of it is.
     pub backup: Option<LastBackup>,
 }

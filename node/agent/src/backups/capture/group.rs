@@ -15,6 +15,7 @@ use super::staging::{Original, Staging};
 use super::{Capture, writers};
 use crate::backups::manifest::{Content, Source};
 use crate::backups::restic::{Saved, path_of};
+use crate::backups::unpack::Location;
 use crate::backups::{blocking, failed};
 use crate::error::ServiceError;
 use crate::volumes::directories;
@@ -75,6 +76,7 @@ impl<'a> Group<'a> {
         if self.is_unchanged().await? {
             return Ok(false);
         }
+        let _alone = self.capture.backups.capturing.lock().await;
         let (limit, staging) = (self.limit(), self.stage().await?);
         blocking(move || {
             let deadline = Instant::now() + limit;
@@ -306,12 +308,16 @@ fn is_empty(directory: &File) -> Result<bool, ServiceError> {
 
 fn describe(source: &Source, directory: &File) -> Result<Content, ServiceError> {
     let metadata = |above: &Path| RootMetadata::of(File::open(above).ok()?.as_fd()).ok();
-    let ancestors = match source {
-        Source::Path { path, .. } => Path::new(path).ancestors().skip(1).map(metadata).collect(),
-        _ => Vec::new(),
+    let (ancestors, location) = match source {
+        Source::Path { path, .. } => (
+            Path::new(path).ancestors().skip(1).map(metadata).collect(),
+            Location::of(path.as_ref()).ok(),
+        ),
+        _ => (Vec::new(), None),
     };
     Ok(Content {
         root: Some(RootMetadata::of(directory.as_fd()).map_err(failed)?),
+        is_local: location.is_some_and(|found| !found.is_shared),
         ancestors,
         ..Content::default()
     })

@@ -63,10 +63,10 @@ impl Backups {
         principal: &Principal,
         request: PruneRequest,
     ) -> Result<ByteStream, ServiceError> {
-        let (_, node) = (self.configured().await?, self.maintainer().await?);
+        let (site, node) = (self.site(principal, None).await?, self.maintainer().await?);
         self.agent.audit(principal, "prune_backups", &request.ids.join(" "));
         Ok(self.stream(move |backups, progress| async move {
-            backups.call::<PruneReport>(node, Call::Prune(request), &progress).await
+            backups.call::<PruneReport>(node, Call::Prune(site, request), &progress).await
         }))
     }
 
@@ -120,11 +120,24 @@ impl Backups {
 
     pub(in crate::backups) async fn prune_here(
         &self,
+        site: Site,
         request: PruneRequest,
         progress: &Progress,
     ) -> Result<PruneReport, ServiceError> {
         let (_alone, configured) = (self.turn(progress).await, self.configured().await?);
-        let mut repository = Repository::open_to_write(self, configured.site(), progress).await?;
+        // Between two runs of restic, a backup has no lock.
+        if let Some(node) = self
+            .agent
+            .store
+            .look(|core, now| status::report(core, now.wall).running)
+            .await?
+            .filter(|node| *node != self.agent.facts.name)
+        {
+            return Err(
+                failed(format!("{node} is running a backup")).hint("try again when it has ended")
+            );
+        }
+        let mut repository = Repository::open_to_write(self, site, progress).await?;
         let removed = match request.ids.is_empty() {
             true => repository.make_room(configured.settings.keep, None).await,
             false => repository.remove_named(&request).await,
@@ -174,12 +187,16 @@ impl Repository<'_> {
         };
         let doomed = request.ids.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
         for head in history::heads(&self.summaries()).into_iter().filter(|_| !request.force) {
-            let mut line = history::of(&self.summaries(), &head.cluster, &head.restored_from);
+            let line = history::of(&self.summaries(), &head.cluster, &head.restored_from);
+            if !line.iter().any(|backup| doomed.contains(&backup.id)) {
+                continue;
+            }
+            let mut line = self.read_all(line).await;
+            let current = line[0].items().to_vec();
             // The user has chosen, so an older copy will do.
-            line.sort_by_key(|backup| doomed.contains(&backup.id));
-            if line.last().is_some_and(|backup| doomed.contains(&backup.id))
-                && let Some((id, names)) =
-                    self.last_copies(&self.read_all(line).await, &doomed).await?.pop_first()
+            line.sort_by_key(|backup| doomed.contains(&backup.summary.id));
+            if let Some((id, names)) =
+                self.last_copies((&line, &current), &doomed).await?.pop_first()
             {
                 let complaint = Complaint::new(
                     "last_copy",

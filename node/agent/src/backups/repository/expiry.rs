@@ -11,7 +11,7 @@ use starling_api::volumes::backups::{BackupState, BackupSummary, Retention};
 use super::locks::Need;
 use super::{Backup, Depth, Repository, retention};
 use crate::backups::catalog::Snapshot;
-use crate::backups::manifest::DataId;
+use crate::backups::manifest::{DataId, Item};
 use crate::backups::restic_errors::Fault;
 use crate::backups::{blocking, failed};
 use crate::error::ServiceError;
@@ -60,7 +60,12 @@ impl Repository<'_> {
         history.sort_by_key(|backup| Some(&*backup.summary.id) != current);
         let mut expired = self.beyond(keep, &history).await?;
         expired.retain(|id| Some(&**id) != current);
-        let kept = self.last_copies(&history, &expired).await?;
+        let kept = self
+            .last_copies(
+                (&history, history.first().map(Backup::items).unwrap_or_default()),
+                &expired,
+            )
+            .await?;
         expired.retain(|id| !kept.contains_key(id));
         self.health.last_copies = kept;
         self.remove(&expired, current, sweep).await.map(|()| expired)
@@ -68,7 +73,7 @@ impl Repository<'_> {
 
     pub(super) async fn last_copies(
         &self,
-        history: &[Backup],
+        history: (&[Backup], &[Item]),
         doomed: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, Vec<String>>, ServiceError> {
         let members: BTreeSet<NodeId> = self
@@ -94,9 +99,11 @@ impl Repository<'_> {
         let goes_on = |other: &BackupSummary| {
             other.cluster != self.cluster && Some(other.time) > self.origin.since
         };
+        let may_run = self.origin.is_fork
+            || self.origin.members.values().all(|member| member.addresses.is_empty());
         let is_restored = self.origin.ancestors.iter().any(|ancestor| ancestor.id == backup.id);
         backup.cluster == self.cluster
-            || !(is_restored || self.origin.is_fork || self.catalog.backups().iter().any(goes_on))
+            || !(is_restored || may_run || self.catalog.backups().iter().any(goes_on))
     }
 
     /// The backups that the retention does not keep. Complete and partial ones are counted apart.
@@ -190,7 +197,7 @@ impl Repository<'_> {
                 let mut command = self.restic.command(&["forget"]);
                 command.args(ids);
                 self.restic.run(command, "deleting backups", self.progress).await?;
-                self.catalog.0.retain(|snapshot| !ids.contains(&snapshot.id));
+                self.catalog.snapshots.retain(|snapshot| !ids.contains(&snapshot.id));
             }
         }
         self.health.damaged.retain(|id| !removed.contains(id));

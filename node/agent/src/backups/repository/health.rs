@@ -33,6 +33,8 @@ pub(in crate::backups) struct Health {
     pub packs: BTreeSet<String>,
     /// The backups that lack data after a repair.
     pub damaged: BTreeSet<String>,
+    /// Those of their snapshots that do.
+    pub lost: BTreeSet<String>,
     /// The backups that are kept beyond the retention, with the reason.
     pub last_copies: BTreeMap<String, Vec<String>>,
     pub volumes: BTreeMap<String, LastBackup>,

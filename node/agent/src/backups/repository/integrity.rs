@@ -8,6 +8,7 @@ use starling_api::text::few;
 
 use super::Repository;
 use super::locks::Need;
+use crate::backups::catalog::Catalog;
 use crate::backups::manifest::Item;
 use crate::backups::operation::Progress;
 use crate::backups::restic_errors::Fault;
@@ -16,6 +17,8 @@ use crate::error::ServiceError;
 use crate::host::clock::wall_now;
 
 const PARTS: u32 = 30;
+/// Each takes out as many packs as one check reports.
+const REPAIRS_MAX: u32 = 8;
 /// Keeps what a repair takes out: in the repository if that is a path, or else in the data directory.
 const QUARANTINE: &str = "damaged-packs";
 
@@ -55,6 +58,13 @@ impl Repository<'_> {
             self.health.verified = Some(wall_now());
             self.health.parts_read = self.health.parts_read.wrapping_add(1);
         }
+        self.unreadable =
+            if found.is_some() { self.unreadable_snapshots().await? } else { Vec::new() };
+        let unreadable = self.unreadable.first().map(|id| {
+            format!(
+                "snapshots/{id} is unreadable, and must be moved out of a remote repository by hand"
+            )
+        });
         let packs = self.health.packs.len();
         let own = self.read_all(self.own_history()).await;
         let lost = own
@@ -63,12 +73,27 @@ impl Repository<'_> {
             .map(cause);
         self.health.damage = (packs > 0)
             .then(|| format!("{packs} of its packs have wrong content"))
+            .or(unreadable)
             .or(found)
             .or(lost);
         if self.health.damage.is_none() {
             self.health.damaged.clear();
+            self.health.lost.clear();
         }
         Ok(self.health.damage.is_none())
+    }
+
+    async fn unreadable_snapshots(&self) -> Result<Vec<String>, ServiceError> {
+        let mut all = self.restic.list("snapshots").await?;
+        // Twice, because a bad link can also make one fail.
+        for _ in 0..2 {
+            if all.is_empty() {
+                break;
+            }
+            let readable = Catalog::list(&self.restic, &["--no-cache"]).await?;
+            all.retain(|id| !readable.has(id));
+        }
+        Ok(all)
     }
 
     /// A bad link can also make a pack fail once.
@@ -93,12 +118,38 @@ impl Repository<'_> {
 
     /// Afterwards the index has only what can be read. It deletes no data.
     pub(in crate::backups) async fn repair(&mut self) -> Result<(), ServiceError> {
+        for _ in 0..REPAIRS_MAX {
+            let had_corrupt_packs = !self.health.packs.is_empty();
+            self.repair_known().await?;
+            // A disk that has damaged one pack has probably damaged more.
+            if had_corrupt_packs {
+                self.check(Depth::All).await?;
+            }
+            if self.health.packs.is_empty() {
+                return self.reload().await;
+            }
+        }
+        Err(failed("too many of its packs are damaged; configure another repository"))
+    }
+
+    async fn repair_known(&mut self) -> Result<(), ServiceError> {
         self.clear_locks(Need::Exclusive).await?;
         self.release_reserve().await;
         let can_salvage = self.restic.supports("repair", "packs").await;
-        if !can_salvage {
-            self.quarantine().await?;
-        }
+        let packs = self
+            .health
+            .packs
+            .iter()
+            .filter(|_| !can_salvage)
+            .map(|id| (format!("data/{id:.2}/{id}"), id.clone()));
+        let snapshots = self
+            .unreadable
+            .iter()
+            .filter(|_| self.directory().is_some())
+            .map(|id| (format!("snapshots/{id}"), id.clone()));
+        let files = packs.chain(snapshots).collect();
+        self.quarantine(files).await?;
+        self.unreadable.clear();
         let rebuild = if can_salvage { &["repair", "index"][..] } else { &["rebuild-index"] };
         let mut command = self.restic.command(rebuild);
         command.arg("--no-cache");
@@ -122,10 +173,8 @@ impl Repository<'_> {
         Ok(())
     }
 
-    async fn quarantine(&self) -> Result<(), ServiceError> {
-        let files = Vec::from_iter(
-            self.health.packs.iter().map(|id| (format!("data/{id:.2}/{id}"), id.clone())),
-        );
+    /// Takes each file with its id.
+    async fn quarantine(&self, files: Vec<(String, String)>) -> Result<(), ServiceError> {
         match self.directory().map(ToOwned::to_owned) {
             _ if files.is_empty() => Ok(()),
             Some(root) => {
@@ -165,7 +214,7 @@ impl Repository<'_> {
 
     /// Finds the backups that still lack data. Call it after a repair.
     pub(in crate::backups) async fn assess(&mut self) -> Result<(), ServiceError> {
-        let mut damaged = BTreeSet::new();
+        let (mut damaged, mut lost) = (BTreeSet::new(), BTreeSet::new());
         self.progress.say("looking for damaged backups".to_owned());
         for backup in self.read_all(self.summaries()).await {
             let snapshots = Vec::from_iter(
@@ -175,11 +224,14 @@ impl Repository<'_> {
                     .filter_map(Item::snapshot)
                     .chain(self.catalog.manifest_of(&backup.summary.id)),
             );
-            if !self.is_whole(snapshots).await? {
+            if !self.is_whole(snapshots.clone()).await? {
+                for id in snapshots {
+                    lost.extend((!self.is_whole(vec![id]).await?).then(|| id.to_owned()));
+                }
                 damaged.insert(backup.summary.id);
             }
         }
-        self.health.damaged = damaged;
+        (self.health.damaged, self.health.lost) = (damaged, lost);
         Ok(())
     }
 }

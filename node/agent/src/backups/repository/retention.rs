@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::id::NodeId;
 use starling_api::volumes::backups::{BackupState, LastBackup};
 
-use super::Backup;
+use super::{Backup, Quality};
 use crate::backups::catalog::{Catalog, Snapshot};
 use crate::backups::manifest::{DataId, EXCLUDED, Item, Outcome, Source};
 
@@ -13,15 +13,15 @@ use crate::backups::manifest::{DataId, EXCLUDED, Item, Outcome, Source};
 const CLUSTER: &str = "the whole cluster";
 
 /// The backups of `doomed` that have data of which no newer one that stays has a good copy, with its names.
+/// `current` are the items of the newest backup.
 ///
 /// Data that the user excluded does not count. Nor does an anonymous volume or a path that no job has
 /// any more, while its node is a member: each deployment could otherwise keep a backup for ever.
 pub(super) fn last_copies(
-    history: &[Backup],
+    (history, current): (&[Backup], &[Item]),
     doomed: &BTreeSet<String>,
     members: &BTreeSet<NodeId>,
 ) -> BTreeMap<String, Vec<String>> {
-    let current = history.first().map(Backup::items).unwrap_or_default();
     let is_excluded =
         |item: &&Item| matches!(&item.outcome, Outcome::Omitted(why) if why == EXCLUDED);
     let excluded =
@@ -34,20 +34,19 @@ pub(super) fn last_copies(
             && !excluded.contains(&name)
             && (is_named || listed.contains(&name) || !members.contains(&item.node))
     };
-    // Whether a newer copy is good. A doubtful one supersedes only other doubtful ones.
-    let (mut newer, mut kept) = (BTreeMap::<Option<DataId>, bool>::new(), BTreeMap::new());
-    for backup @ Backup { summary, items } in history {
-        let data =
-            backup.items().iter().filter(counts).filter_map(|item| {
-                Some((Some(item.data_id()?), item.is_good(), item.source.name()))
-            });
+    let (mut best, mut kept) =
+        (BTreeMap::<Option<DataId>, Option<Quality>>::new(), BTreeMap::new());
+    for backup @ Backup { summary, items, .. } in history {
+        let data = backup.items().iter().filter(counts).filter_map(|item| {
+            Some((Some(item.data_id()?), backup.quality(item), item.source.name()))
+        });
+        let quality =
+            if items.is_none() || summary.damaged { Quality::Damaged } else { Quality::Good };
         let whole = (summary.state == BackupState::Complete)
-            .then(|| (None, items.is_some(), CLUSTER.to_owned()));
-        let copies = Vec::from_iter(
-            data.chain(whole).map(|(id, is_good, name)| (id, is_good && !summary.damaged, name)),
-        );
+            .then(|| (None, Some(quality), CLUSTER.to_owned()));
+        let copies = Vec::from_iter(data.chain(whole));
         if doomed.contains(&summary.id) {
-            let last = copies.iter().filter(|(id, is_good, _)| newer.get(id) < Some(is_good));
+            let last = copies.iter().filter(|(id, quality, _)| best.get(id) < Some(quality));
             let unread = (items.is_none() && !summary.damaged).then(|| "unknown data".to_owned());
             let names = Vec::from_iter(last.map(|(.., name)| name.clone()).chain(unread));
             if names.is_empty() {
@@ -55,7 +54,9 @@ pub(super) fn last_copies(
             }
             kept.insert(summary.id.clone(), names);
         }
-        copies.into_iter().for_each(|(id, is_good, _)| *newer.entry(id).or_default() |= is_good);
+        for (id, quality, _) in copies {
+            best.entry(id).and_modify(|best| *best = quality.max(*best)).or_insert(quality);
+        }
     }
     kept
 }
@@ -63,8 +64,12 @@ pub(super) fn last_copies(
 /// For each name in the newest backup, since when all of its copies have a good backup.
 pub(super) fn last_good(history: &[Backup]) -> BTreeMap<String, LastBackup> {
     let (mut newest, mut all) = (BTreeMap::new(), BTreeMap::<_, Option<_>>::new());
-    for backup in history.iter().rev().filter(|backup| !backup.summary.damaged) {
-        let good = backup.items().iter().filter(|item| item.is_good()).filter_map(Item::data_id);
+    for backup in history.iter().rev() {
+        let good = backup
+            .items()
+            .iter()
+            .filter(|item| backup.quality(item) == Some(Quality::Good))
+            .filter_map(Item::data_id);
         newest.extend(good.map(|id| (id, (backup.summary.time, &backup.summary.id))));
     }
     for item in
@@ -96,7 +101,7 @@ pub(super) fn unneeded<'a>(
     is_abandoned: impl Fn(&Snapshot) -> bool,
 ) -> Vec<&'a Snapshot> {
     let (gone, manifests): (Vec<_>, Vec<_>) = catalog
-        .0
+        .snapshots
         .iter()
         .filter(|snapshot| snapshot.summary().is_some())
         .partition(|snapshot| removed.contains(snapshot.value("backup")));
@@ -119,7 +124,7 @@ pub(super) fn unneeded<'a>(
                 || released.contains(&short(&snapshot.id))
                 || (is_orphan() && is_abandoned(snapshot)))
     };
-    catalog.0.iter().filter(is_unneeded).collect()
+    catalog.snapshots.iter().filter(is_unneeded).collect()
 }
 
 #[cfg(test)]
@@ -161,8 +166,14 @@ mod tests {
             } else {
                 BackupState::Complete
             };
+            let lost = text
+                .split_whitespace()
+                .filter_map(|word| word.strip_suffix('!'))
+                .map(|name| format!("data{number}{name}"))
+                .collect();
             Backup {
                 summary,
+                lost,
                 items: Some(text.replace('!', "").split_whitespace().map(item).collect()),
             }
         };
@@ -180,10 +191,11 @@ mod tests {
             ("x?, x?, x", "a2"),
             ("x y-, x- y, x- y, x y", "a1 a3"),
             ("x, x y!, x y!", "a1"),
+            ("z, x! y, x y!, x y", "a1 a2"),
         ] {
             let all = history(text);
             let doomed = all.iter().skip(1).map(|backup| backup.summary.id.clone()).collect();
-            let kept = last_copies(&all, &doomed, &[NODE].into());
+            let kept = last_copies((&all, all[0].items()), &doomed, &[NODE].into());
             assert_eq!(Vec::from_iter(kept.into_keys()).join(" "), expected, "{text}");
         }
     }
@@ -206,14 +218,11 @@ mod tests {
             ("running", "backup=a4"),
             ("orphan", "backup=a5"),
         ];
-        let catalog = Catalog(
-            snapshots
-                .map(|(id, tags)| Snapshot {
-                    id: id.into(),
-                    tags: tags.split(' ').map(Into::into).collect(),
-                })
-                .into(),
-        );
+        let snapshots = snapshots.map(|(id, tags)| Snapshot {
+            id: id.into(),
+            tags: tags.split(' ').map(Into::into).collect(),
+        });
+        let catalog = Catalog { snapshots: snapshots.into(), has_gaps: false };
         let found = unneeded(&catalog, &history("x, x"), &["a2".into()].into(), |snapshot| {
             snapshot.id != "running"
         });

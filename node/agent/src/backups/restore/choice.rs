@@ -23,9 +23,19 @@ fn foreign_history(repository: &Repository<'_>) -> Result<Vec<BackupSummary>, Se
     }
 }
 
-pub(super) async fn for_cluster(
-    repository: &Repository<'_>,
-) -> Result<BackupSummary, ServiceError> {
+/// The snapshot that cannot be read may be the newest backup.
+pub(super) fn check_listing(repository: &Repository<'_>) -> Result<(), ServiceError> {
+    match repository.catalog.has_gaps {
+        true => Err(history::ambiguous(
+            "the repository has unreadable snapshots, and these backups",
+            repository.summaries(),
+            wall_now(),
+        )),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn for_cluster(repository: &Repository<'_>) -> Result<BackupSummary, ServiceError> {
     let mut choices = Vec::new();
     for backup in foreign_history(repository)? {
         let is_complete = backup.state == BackupState::Complete;
@@ -70,7 +80,10 @@ pub(super) async fn for_volume(
             wanted,
         ) {
             Err(error) if error.code() == "no_such_volume" => continue,
-            selected => selected?.0.is_good() && !backup.damaged,
+            selected => selected.map(|(item, _)| {
+                item.is_good()
+                    && item.snapshot().is_none_or(|id| !repository.health.lost.contains(id))
+            })?,
         };
         if is_good && choices.is_empty() {
             return Ok(backup);

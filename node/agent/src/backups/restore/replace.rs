@@ -21,14 +21,16 @@ use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest};
 use starling_api::volumes::{CopyRole, VolumeView};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, JobEdit, Reply};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::replacement::{Record, Replacement, find_old};
+use super::replacement::{Replacement, find_old};
 use super::{Restore, VISIBLE_WITHIN};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::backups::manifest::{Item, Job, Source, name_of};
+use crate::backups::moves::Record;
 use crate::backups::operation::{Call, Progress};
+use crate::backups::repository::locks::Processes;
 use crate::backups::repository::{Backup, Repository};
 use crate::backups::restic::Site;
 use crate::backups::unpack::{Destination, Location};
@@ -39,6 +41,7 @@ use crate::store::{Commit, Reader};
 use crate::volumes::fill::Target;
 
 const LOST_WITHIN: Duration = Duration::from_secs(40);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Backups {
     pub(crate) async fn replace_node(
@@ -60,7 +63,7 @@ impl Backups {
         request: ReplaceRequest,
         progress: &Progress,
     ) -> Result<ReplaceReport, ServiceError> {
-        let (old, _alone) = (self.await_loss(&text).await?, self.turn(progress).await);
+        let (old, _alone) = (self.await_loss(&text, progress).await?, self.turn(progress).await);
         let site = match self.site(&principal, request.repository).await {
             Err(error) if error.code() == "no_repository" => None,
             site => Some(site?),
@@ -100,24 +103,30 @@ impl Backups {
         Ok(report)
     }
 
-    /// A node is listed as dead somewhat before it counts as lost.
-    async fn await_loss(&self, text: &str) -> Result<NodeId, ServiceError> {
+    /// A node that does not answer counts as lost only after a while, also for an agent that has just started.
+    async fn await_loss(&self, text: &str, progress: &Progress) -> Result<NodeId, ServiceError> {
         let deadline = Instant::now() + LOST_WITHIN;
         loop {
             let text = text.to_owned();
             let read = move |reader: Reader<'_>| {
-                let is_ready = find(reader.core, reader.now.moment, &text)
-                    .is_ok_and(|node| node.state == "ready");
-                (find_old(reader, &text), is_ready)
+                (find_old(reader, &text), find(reader.core, reader.now.moment, &text))
             };
-            match self.agent.store.read(read).await? {
-                (Err(error), false)
+            let (refusal, node) = match self.agent.store.read(read).await? {
+                (Err(error), Ok(node))
                     if error.code() == "node_alive" && Instant::now() < deadline =>
                 {
-                    sleep(Duration::from_millis(250)).await
+                    (error, node)
                 }
                 (found, _) => return found,
+            };
+            let next = Instant::now() + ANSWER_WITHIN;
+            if let Ok(Ok(Processes { .. })) =
+                timeout_at(next, self.call(node.id, Call::Processes, progress)).await
+            {
+                return Err(refusal);
             }
+            progress.say(format!("waiting until {} counts as lost", node.name));
+            sleep_until(next).await;
         }
     }
 
@@ -229,11 +238,14 @@ impl Restore {
         let (Source::Path { path, .. }, Some(content)) = (&item.source, item.content()) else {
             return Ok(());
         };
-        if plan.record.has_moved_jobs || !plan.record.paths.insert(path.clone()) {
+        if plan.record.has_moved_jobs
+            || plan.record.paths.insert(path.clone(), content.snapshot.clone()).as_ref()
+                == Some(&content.snapshot)
+        {
             return Ok(());
         }
         match self.backups.call(plan.new, Call::Locate(path.clone()), &self.progress).await? {
-            Location { is_shared: true, exists: true } => self
+            Location { is_shared: true, has_data: true } if !content.is_local => self
                 .report
                 .notices
                 .push(format!("{path} is on a share, and keeps its current data")),
@@ -249,7 +261,7 @@ impl Restore {
         item: &Item,
     ) -> Result<(), ServiceError> {
         let Source::Volume { copy, .. } = &item.source else { return Ok(()) };
-        let (volumes, name, node) = (&self.backups.volumes, name_of(copy), plan.homes[&copy.id]);
+        let (volumes, name, node) = (&self.backups.volumes, name_of(copy), plan.new);
         let is_reserved = |volume: &VolumeView| {
             volume.copies.iter().any(|own| {
                 own.node_id == node && own.key() == copy.id && own.state == CopyRole::Missing
@@ -279,7 +291,7 @@ impl Restore {
         };
         let filled = self
             .unpack(
-                plan.homes[&id],
+                plan.new,
                 content,
                 Destination::Volume(name, Target::Existing { id, replace: false }),
             )

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::{Use, is_guarded};
 use gossip_core::fact::NodeCard;
-use gossip_core::id::{JobId, NodeId};
-use gossip_core::object::{Kind, ObjectName};
+use gossip_core::id::NodeId;
+
 use gossip_core::spec::{JobKind, JobSpec};
 use gossip_core::volume::{CopyState, Creator, VolumeCopy};
-use serde::{Deserialize, Serialize};
+
 use starling_api::types::Complaint;
 use starling_api::volumes::backups::{LastBackup, ReplaceReport, ReplacedData};
 use starling_api::volumes::{CopyRole, CopyView, VolumeView};
@@ -16,31 +16,13 @@ use starling_api::volumes::{CopyRole, CopyView, VolumeView};
 use super::available;
 use crate::backups::inventory::{self, overlap};
 use crate::backups::manifest::{DataId, Item, Job, Manifest, Node, Outcome, Source, name_of};
+use crate::backups::moves::Record;
 use crate::backups::node_map::NodeMap;
-use crate::backups::repository::Backup;
+use crate::backups::repository::{Backup, Quality};
 use crate::backups::restore_jobs::{missing_path, relocate};
 use crate::error::ServiceError;
 use crate::peer::members::find;
 use crate::store::Reader;
-
-/// What a repeated command must know. The rest follows from the state.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Record {
-    pub(super) new: Option<NodeId>,
-    /// The paths and the volume copies that are in place. Tasks may have changed them since.
-    pub(super) paths: BTreeSet<String>,
-    pub(super) copies: BTreeSet<u64>,
-    /// The jobs that it has stopped, to start them again.
-    pub(super) stopped: BTreeSet<JobId>,
-    pub(super) has_moved_jobs: bool,
-}
-
-impl Record {
-    pub(super) fn object(old: &NodeId) -> ObjectName {
-        ObjectName::new(Kind::BackupStatus, "", &format!("replace-{old}"))
-    }
-}
 
 pub(super) struct Replacement {
     pub(super) old: NodeId,
@@ -49,8 +31,7 @@ pub(super) struct Replacement {
     /// The old node, its data, and the jobs that are tied to it.
     pub(super) manifest: Manifest,
     pub(super) nodes: NodeMap,
-    /// The node that gets each volume copy.
-    pub(super) homes: BTreeMap<u64, NodeId>,
+
     sources: BTreeMap<DataId, LastBackup>,
     /// Data that no step restores.
     lost: Vec<String>,
@@ -83,9 +64,8 @@ pub(super) fn find_old(
         ([], Some((node, _))) => *node,
         _ => find(core, now.moment, text)?.id,
     };
-    let has_begun = state
-        .value(&Record::object(&old))
-        .is_some_and(|record: Record| !record.copies.is_empty() || record.has_moved_jobs);
+    let has_begun =
+        state.value(&Record::object(&old)).is_some_and(|record: Record| record.is_binding());
     if old == core.me() || !(core.is_lost(&old) || state.is_out(&old) || has_begun) {
         let hint = format!("`starling node drain {text} --move-volumes` moves its current data");
         return Err(refusal("node_alive", format!("{text} is not lost"), hint));
@@ -122,16 +102,16 @@ impl Replacement {
             new: old,
             old,
             manifest,
-            homes: BTreeMap::new(),
+
             sources: BTreeMap::new(),
             lost: Vec::new(),
             notices: Vec::new(),
         };
         plan.add_volumes(reader, card, &volumes);
         plan.add_backups(history);
-        let candidates = plan.choose_new(reader, new)?;
+        plan.choose_new(reader, new, &volumes)?;
         plan.nodes = NodeMap::replacing(old, plan.new, plan.nodes.cards);
-        plan.choose_homes(&candidates, &volumes)?;
+
         plan.spare_used_paths();
         plan.select_jobs();
         Ok(plan)
@@ -188,7 +168,6 @@ impl Replacement {
                 self.notices.push(format!(
                     "tasks use another copy of {source}; `starling backup restore --volume {} --from {} --as NAME` restores this one", source.name(), card.name));
             } else {
-                self.homes.extend(twin.map(|twin| (copy.id, twin.node_id)));
                 self.manifest.items.push(Item {
                     node: self.old,
                     source,
@@ -220,13 +199,15 @@ impl Replacement {
         for item in &mut self.manifest.items {
             let id = item.data_id();
             let saved = history.iter().filter_map(|backup| {
+                let own = backup.items().iter().find(|other| other.data_id() == id)?;
                 Some((
+                    backup.quality(own) == Some(Quality::Damaged),
                     &backup.summary,
-                    backup.items().iter().find(|other| other.data_id() == id)?.content()?,
+                    own.content()?,
                 ))
             });
-            let Some(((backup, content), id)) =
-                saved.min_by_key(|(backup, _)| backup.damaged).zip(id.clone())
+            let Some(((_, backup, content), id)) =
+                saved.min_by_key(|(is_damaged, ..)| *is_damaged).zip(id.clone())
             else {
                 continue;
             };
@@ -236,12 +217,12 @@ impl Replacement {
         }
     }
 
-    /// Returns the nodes that can take data, the new one first.
     fn choose_new(
         &mut self,
         Reader { core, now, .. }: Reader<'_>,
         named: Option<&str>,
-    ) -> Result<Vec<NodeId>, ServiceError> {
+        volumes: &[VolumeView],
+    ) -> Result<(), ServiceError> {
         let mut cards = available(core);
         cards.remove(&self.old);
         let by_name = |text: &str| {
@@ -256,7 +237,7 @@ impl Replacement {
             .transpose()?;
         let begun = self.record.new.filter(|node| !core.state().is_out(node));
         if let Some((begun, _)) =
-            begun.zip(named).filter(|(begun, named)| begun != named && self.record.has_moved_jobs)
+            begun.zip(named).filter(|(begun, named)| begun != named && self.record.is_binding())
         {
             return Err(refusal(
                 "changed_before",
@@ -279,6 +260,7 @@ impl Replacement {
             let (card, is_unfit) = (&cards[node], core.node_conditions(node).next().is_some());
             let plain = card.volumes.values().filter(|copy| copy.mirror.is_none()).count();
             let suits = (
+                self.rival_copy(node, volumes).is_some(),
                 !may_have_paths(node),
                 card.witness || card.cordoned,
                 is_unfit,
@@ -300,45 +282,38 @@ impl Replacement {
                 "choose a node that is reachable, upgraded and not cordoned",
             ));
         }
+        if let Some(volume) = self.rival_copy(&self.new, volumes) {
+            return Err(refusal(
+                "no_node",
+                format!("{name} has another replica's copy of {volume}"),
+                "choose a node without one, or join a new node first",
+            ));
+        }
         if let Some(path) = guarded.as_ref().filter(|_| !may_have_paths(&self.new)) {
             return Err(crate::jobs::grants::denial("the restore", path, &name));
         }
         if self.record.new.replace(self.new) != Some(self.new) && !self.record.has_moved_jobs {
             self.record.paths.clear();
         }
-        Ok(order)
+        Ok(())
     }
 
     /// A node holds one copy of a volume, so another replica's copy can be in the way.
-    fn choose_homes(
-        &mut self,
-        candidates: &[NodeId],
-        volumes: &[VolumeView],
-    ) -> Result<(), ServiceError> {
-        for item in &self.manifest.items {
-            let Source::Volume { copy, .. } = &item.source else { continue };
-            let is_free = |node: &&NodeId| {
-                let mut others = view_of(volumes, copy).into_iter().flat_map(|view| &view.copies);
-                !others.any(|other| {
-                    other.node_id == **node && other.key() != copy.id && other.is_needed()
-                })
-            };
-            let none = || {
-                refusal(
-                    "no_node",
-                    format!("every other node has its own copy of {}", item.source),
-                    "join a new node first",
-                )
-            };
-            let home = self
-                .homes
-                .get(&copy.id)
-                .or_else(|| candidates.iter().find(is_free))
-                .copied()
-                .ok_or_else(none)?;
-            self.homes.insert(copy.id, home);
-        }
-        Ok(())
+    fn rival_copy(&self, node: &NodeId, volumes: &[VolumeView]) -> Option<&Source> {
+        // The empty copy of a job that only reads gives way.
+        let is_written = |other: &CopyView| {
+            self.nodes.cards[node].volumes.get(&other.directory).is_none_or(|own| !own.unwritten)
+        };
+        self.manifest.items.iter().map(|item| &item.source).find(|source| {
+            let Source::Volume { copy, .. } = source else { return false };
+            let mut others = view_of(volumes, copy).into_iter().flat_map(|view| &view.copies);
+            others.any(|other| {
+                other.node_id == *node
+                    && other.key() != copy.id
+                    && other.is_needed()
+                    && is_written(other)
+            })
+        })
     }
 
     /// A job on the new node may have its own data at the same path.
@@ -347,7 +322,7 @@ impl Replacement {
         let used = Vec::from_iter(there.flat_map(|job| job.spec.written_paths()));
         for item in &mut self.manifest.items {
             if let Source::Path { path, .. } = &item.source
-                && !self.record.paths.contains(path)
+                && !self.record.paths.contains_key(path)
                 && used.iter().any(|other| overlap(path, other))
             {
                 self.notices.push(format!("a job uses {path} on the new node; choose another node, or restore it with `starling backup restore --volume {path} --as NAME`"));
@@ -410,27 +385,19 @@ impl Replacement {
     }
 
     pub(super) fn report(&self) -> ReplaceReport {
-        let (new, name) = (self.nodes.name(&self.old).to_owned(), |node: &NodeId| {
-            self.nodes.name(node).to_owned()
+        let new = self.nodes.name(&self.old).to_owned();
+        let open = self.manifest.items.iter().filter(|item| {
+            !(self.record.has_moved_jobs && matches!(item.source, Source::Path { .. }))
         });
-        let open = self.manifest.items.iter().filter(|item| !matches!(&item.source, Source::Path { path, .. } if self.record.has_moved_jobs || self.record.paths.contains(path)));
         let data = open.map(|item| ReplacedData {
             name: item.source.name(),
-            node: if let Source::Volume { copy, .. } = &item.source {
-                name(&self.homes[&copy.id])
-            } else {
-                new.clone()
-            },
+
             backup: item
                 .content()
                 .and(item.data_id())
                 .and_then(|id| self.sources.get(&id).cloned()),
         });
-        let lost = self.lost.iter().map(|name| ReplacedData {
-            name: name.clone(),
-            node: new.clone(),
-            backup: None,
-        });
+        let lost = self.lost.iter().map(|name| ReplacedData { name: name.clone(), backup: None });
         ReplaceReport {
             old: self.manifest.node_name(&self.old).to_owned(),
             data: data.chain(lost).collect(),

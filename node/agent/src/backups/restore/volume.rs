@@ -12,6 +12,7 @@ use starling_api::volumes::{CopyRole, VolumeView};
 use super::{Restore, VISIBLE_WITHIN, no_data};
 use crate::backups::failed;
 use crate::backups::manifest::{Content, Item, Manifest, Source, name_of};
+use crate::backups::moves::Moves;
 use crate::backups::unpack::{Destination, Root};
 use crate::error::ServiceError;
 use crate::host::clock::wall_now;
@@ -143,7 +144,8 @@ impl Restore {
                 (own.node_id, Destination::Part(Root::Volume(own.key()), inner))
             }
             source => {
-                let (old, me) = (item.node, self.backups.agent.facts.node);
+                let moves = self.backups.agent.store.look(|core, _| Moves::of(core)).await?;
+                let (old, me) = (moves.node_of(item), self.backups.agent.facts.node);
                 let is_member = move |core: &starling_core::Core, _| {
                     core.state().nodes().any(|(node, _)| *node == old)
                 };

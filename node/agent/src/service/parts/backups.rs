@@ -34,7 +34,7 @@ impl Service {
             .parts
             .agent
             .store
-            .look(|core, now| crate::backups::status::report(core, now.wall))
+            .look(|core, now| crate::backups::status::view(core, now.wall))
             .await?)
     }
 

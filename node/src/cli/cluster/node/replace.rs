@@ -74,9 +74,8 @@ fn describe(plan: &ReplaceReport) -> Vec<String> {
     )];
     lines.extend(plan.data.iter().map(|data| match &data.backup {
         Some(backup) => format!(
-            "  {} goes to {}; changes since backup {} ({} old) are lost",
+            "  {}: changes since backup {} ({} old) are lost",
             data.name,
-            data.node,
             backup.id,
             age(wall_now(), backup.time)
         ),
