@@ -1,8 +1,11 @@
 """The user's programs, each bound to one host. Their commands go into the trace."""
 
 import json
+import os
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+import subprocess
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +15,7 @@ from ..common.hosts import Host
 from ..docker.client import install_tools
 from ..kubernetes.install import install_kubectl
 from ..kubernetes.kubectl import write_kubeconfig
+from .model import Violation
 
 
 class Clients:
@@ -33,6 +37,29 @@ class Clients:
 
     def starling(self, *args: Arg, stdin: str = "", accept: Sequence[str] = ()) -> str:
         return self._run(self.host.binary, args, self.host.env, stdin, accept)
+
+    def refused(self, code: str, *args: Arg) -> None:
+        """Run `starling ARGS`, which must fail with this error code."""
+        command = self._trace(self.host.binary, args)
+        result = run(self.host.binary, *args, "--json", check=False, env=self.host.env)
+        if result.returncode == 0 or f'"{code}"' not in result.stderr:
+            raise Violation(f"`{command}` must fail with {code}: {result.stdout}{result.stderr}")
+
+    @contextmanager
+    def background(self, args: Sequence[Arg], output: Path) -> Iterator[subprocess.Popen[bytes]]:
+        """Run `starling ARGS` until the end of the block at most."""
+        self._trace(self.host.binary, args)
+        argv, env = [self.host.binary, *args], {**os.environ, **self.host.env}
+        with (
+            output.open("w") as file,
+            subprocess.Popen(
+                argv, env=env, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+            ) as process,
+        ):
+            try:
+                yield process
+            finally:
+                process.kill()
 
     def operator(self, *args: Arg) -> str:
         """Run `starling ARGS` as on a machine that is not a member."""
@@ -59,6 +86,12 @@ class Clients:
     def _docker_env(self) -> dict[str, str]:
         return {"DOCKER_HOST": f"unix://{self.host.path(DOCKER_SOCKET)}"}
 
+    def _trace(self, program: Path, args: Sequence[Arg]) -> str:
+        words = [arg.name if isinstance(arg, Path) else arg for arg in (program, *args)]
+        command = f"{self.host.name}$ {shlex.join(words)}"
+        self._log(command)
+        return command
+
     def _run(
         self,
         program: Path,
@@ -67,9 +100,7 @@ class Clients:
         stdin: str = "",
         accept: Sequence[str] = (),
     ) -> str:
-        words = [arg.name if isinstance(arg, Path) else arg for arg in (program, *args)]
-        command = f"{self.host.name}$ {shlex.join(words)}"
-        self._log(command)
+        command = self._trace(program, args)
         result = run(program, *args, check=False, stdin=stdin, env={"HOME": str(self._home), **env})
         if result.returncode != 0 and not any(text in result.stderr for text in accept):
             error = f"`{command}` failed: {' '.join(result.stderr.split())[-400:]}"

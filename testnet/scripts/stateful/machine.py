@@ -21,8 +21,9 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from ..backups.repositories import install_rclone
 from ..cluster import ALL_CLIENTS, Cluster, Setup, install_clients, start_cluster
-from ..common import Failure
+from ..common import Failure, apt_install
 from .front_ends import FRONT_ENDS
 from .model import Violation
 from .operations import OPERATIONS, Choices, NotApplicable
@@ -34,11 +35,12 @@ from .world import World
 
 # 60 is a multiple of most numbers of candidates.
 NUMBERS = st.tuples(*[st.sampled_from(range(60))] * 6)
-WEIGHTED = [name for name, operation in OPERATIONS.items() for _ in range(operation.weight)]
 
 
 def _install() -> None:
     install_clients()
+    apt_install("openssl", "restic")
+    install_rclone()
     store_image(0, declares_volume=False)
 
 
@@ -53,10 +55,10 @@ class Statistics:
 
     def __str__(self) -> str:
         rows = [
-            f"{name:16}{self.steps[name]:6}{self.effective[name]:13}{self.seconds[name]:9.1f}"
+            f"{name:18}{self.steps[name]:6}{self.effective[name]:13}{self.seconds[name]:9.1f}"
             for name in sorted(OPERATIONS)
         ]
-        return "\n".join(["operation        steps  took effect  seconds", *rows])
+        return "\n".join(["operation          steps  took effect  seconds", *rows])
 
 
 class Round:
@@ -71,7 +73,7 @@ class Round:
 
     def _log(self, text: str) -> None:
         elapsed = time.monotonic() - self._started
-        line = f"{elapsed:6.1f} s {self.steps:3} {self._operation:15}{text}"
+        line = f"{elapsed:6.1f} s {self.steps:3} {self._operation:18}{text}"
         self.trace.append(line)
         if self.options.verbose:
             print(line, flush=True)
@@ -111,6 +113,13 @@ class Machine(RuleBasedStateMachine):
         super().__init__()
         self.round = round_
         self.limit = steps
+        # A group that is left out is not drawn, so its operations do not affect a seed.
+        self.weighted = [
+            name
+            for name, operation in OPERATIONS.items()
+            if operation.group not in round_.options.without
+            for _ in range(operation.weight)
+        ]
 
     @initialize(workloads=st.tuples(*[NUMBERS] * len(FRONT_ENDS)))
     def create_workloads(self, workloads: Sequence[Sequence[int]]) -> None:
@@ -120,7 +129,7 @@ class Machine(RuleBasedStateMachine):
             for numbers in workloads[: self.limit]:
                 self.round.step("create", numbers)
 
-    @rule(name=st.sampled_from(WEIGHTED), numbers=NUMBERS)
+    @rule(name=st.runner().flatmap(lambda self: st.sampled_from(self.weighted)), numbers=NUMBERS)
     def operate(self, name: str, numbers: Sequence[int]) -> None:
         if self.round.steps >= self.limit:
             raise _EndOfExample
@@ -179,6 +188,8 @@ def run_rounds(binary: Path, options: Options) -> list[str]:
     number = options.first_round
     while steps < options.steps and (options.keep_going or not failures):
         label = f"--seed {options.seed} --first-round {number}"
+        if options.without:
+            label += f" --without {' '.join(options.without)}"
         with start_cluster(binary, SETUP) as cluster:
             # The faults are too short to cause a failover with the default delays.
             cluster.disable_delays()

@@ -1,4 +1,4 @@
-"""The size and scope of a run. The defaults are the short run of CI."""
+"""The size and scope of a run. The short run of CI has the defaults and `--without backups`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,10 +11,10 @@ ROUND_STEPS = 125
 @dataclass(frozen=True)
 class Options:
     steps: int = 115
-    # Its first round draws every kind of fault. Choose again after changing the operations.
+    # The short run draws every kind of fault. Choose again after changing the operations.
     seed: int = 12
     first_round: int = 1
-    # Operations, front ends and words of their variants.
+    # Operations, their groups, front ends and words of their variants.
     without: Sequence[str] = ()
     # Only a failing run waits this long, so it can be generous for a loaded machine.
     timeout: float = 180

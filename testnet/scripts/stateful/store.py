@@ -122,6 +122,11 @@ def records_on(host: Host) -> set[str]:
     return {record for directory, _, _ in walk for record in _words(Path(directory, RECORDS))}
 
 
+def records_in(host: Host, directory: str) -> set[str]:
+    """Return the records in one volume on the host's disk."""
+    return _words(host.path(host.data / "run/volumes" / directory / RECORDS))
+
+
 def _words(file: Path) -> set[str]:
     try:
         return set(file.read_text(errors="replace").split())

@@ -1,9 +1,12 @@
 """The short seeded run."""
 
 from .machine import run_rounds
+from .operations import BACKUPS
 from .options import Options
 
 
 def test_no_operation_loses_data(starling, seed, size):
-    options = Options(seed=Options.seed + seed - 1, steps=Options.steps * size)
+    # In the gate, test_backups.py runs these operations.
+    without = [BACKUPS] if size == 1 else []
+    options = Options(seed=Options.seed + seed - 1, steps=Options.steps * size, without=without)
     assert run_rounds(starling, options) == []

@@ -14,9 +14,10 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ..cluster import Cluster
+from ..cluster import Cluster, Setup
 from ..common import Failure, expect, wait_until
 from ..common.hosts import Host, wait_for_members
+from .backups import Backups
 from .clients import Clients
 from .model import Violation, Volume
 from .options import Options
@@ -28,6 +29,8 @@ Command = Callable[[], object]
 
 # How long a step waits for a result that a fault may prevent. No verdict depends on it.
 PATIENCE = 1.5
+# The directory with the files of the workloads.
+PROJECTS = "projects"
 
 
 class World:
@@ -44,6 +47,12 @@ class World:
         # The host whose disk was replaced, and the records that were on that disk.
         self.restored: Host | None = None
         self.destroyed: set[str] = set()
+        self.backups = Backups(cluster)
+        self.projects = cluster.scratch / PROJECTS
+        self.projects.mkdir()
+        self._host_numbers = itertools.count(len(cluster.hosts) + 1)
+        # Unwound after `_close`, which boots the members.
+        self._new_hosts = cluster.cleanup.enter_context(ExitStack())
         self._numbers = itertools.count(1)
         self._threads = ThreadPoolExecutor(32)
         self._unfinished: dict[Workload, tuple[Command, Future[object]]] = {}
@@ -68,6 +77,18 @@ class World:
     @property
     def volumes(self) -> list[Volume]:
         return [volume for workload in self.workloads for volume in workload.volumes]
+
+    def new_host(self, kind: type[Host]) -> Host:
+        """Power on an empty host. It has no agent yet."""
+        first, number = self.cluster.first, next(self._host_numbers)
+        host = kind(first.binary, self.cluster.scratch, number, Setup.disk_bytes)
+        host.flags = first.flags
+        self._new_hosts.callback(host.power_off)
+        self._new_hosts.callback(
+            lambda: host.powered and host.cli("down", "--stop-tasks", check=False)
+        )
+        host.power_on()
+        return host
 
     def node_backup(self, host: Host) -> Path:
         return self.cluster.scratch / f"{host.name}.tar"

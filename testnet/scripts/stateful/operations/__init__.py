@@ -1,6 +1,17 @@
 """What a step can do. To add an operation, write a function with `@operation` in one of these."""
 
-from . import cleanup, faults, lifecycle, volumes
-from .registry import OPERATIONS, Choices, NotApplicable
+from . import cleanup, cluster_backups, disasters, faults, lifecycle, volumes
+from .registry import BACKUPS, OPERATIONS, Choices, NotApplicable
 
-__all__ = ["OPERATIONS", "Choices", "NotApplicable", "cleanup", "faults", "lifecycle", "volumes"]
+__all__ = [
+    "BACKUPS",
+    "OPERATIONS",
+    "Choices",
+    "NotApplicable",
+    "cleanup",
+    "cluster_backups",
+    "disasters",
+    "faults",
+    "lifecycle",
+    "volumes",
+]

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from ...common.hosts import Host
 from ..front_ends import FRONT_ENDS
 from ..front_ends.compose import Project
 from ..front_ends.docker import Container
@@ -30,8 +31,12 @@ def create(world: World, choose: Choices) -> bool:
     fewest = min(counts[FRONT_ENDS[name]] for name in world.variants)
     name = choose([name for name in world.variants if counts[FRONT_ENDS[name]] == fewest])
     variant = choose(world.variants[name])
-    clients = world.clients[choose(world.cluster.powered)]
-    workload = FRONT_ENDS[name](len(world.workloads) + 1, variant, clients, world.cluster.scratch)
+    return create_workload(world, name, variant, choose(world.cluster.powered))
+
+
+def create_workload(world: World, name: str, variant: str, host: Host) -> bool:
+    clients = world.clients[host]
+    workload = FRONT_ENDS[name](len(world.workloads) + 1, variant, clients, world.projects)
     world.workloads.append(workload)
     world.log(f"{workload.name}: {name}, {variant}")
     return deploy(world, workload)

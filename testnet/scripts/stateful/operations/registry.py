@@ -9,6 +9,9 @@ from ..world import World
 
 T = TypeVar("T")
 
+# The group of the operations that use restic.
+BACKUPS = "backups"
+
 
 class NotApplicable(Exception):
     """The operation has nothing to act on and has changed nothing. It does not count as a step."""
@@ -42,16 +45,20 @@ Action = Callable[[World, Choices], bool]
 class Operation:
     run: Action
     weight: int
+    group: str | None
 
 
 OPERATIONS: dict[str, Operation] = {}
 
 
-def operation(weight: int) -> Callable[[Action], Action]:
-    """Register an operation under its function's name. `weight` is its relative frequency."""
+def operation(weight: int, group: str | None = None) -> Callable[[Action], Action]:
+    """Register an operation under its function's name. `weight` is its relative frequency.
+
+    `--without GROUP` leaves out all operations of a group.
+    """
 
     def register(action: Action) -> Action:
-        OPERATIONS[action.__name__.replace("_", "-")] = Operation(action, weight)
+        OPERATIONS[action.__name__.replace("_", "-")] = Operation(action, weight, group)
         return action
 
     return register
