@@ -14,6 +14,8 @@ use super::tree::{self, Entry, Name};
 
 /// It is worth waiting for this much data that was written a moment ago, such as a dump.
 const AWAITED_BYTES: u64 = 16 << 20;
+/// Or for any, if that may save this many placeholders.
+const AWAITED_FILES: usize = 1000;
 
 /// Takes about 20 bytes for each file. Every method blocks.
 #[derive(Debug, Default)]
@@ -24,12 +26,17 @@ pub struct Baseline {
     /// Whether each file has one name and no extended attributes.
     files: HashMap<u64, bool>,
     recent_bytes: u64,
+    recent_files: usize,
+    /// What all files take on their disk.
+    pub bytes: u64,
 }
 
 impl Baseline {
     pub fn take(root: BorrowedFd<'_>) -> io::Result<Self> {
         let first = Self::scan(root)?;
-        if first.recent_bytes < AWAITED_BYTES {
+        if first.recent_bytes < AWAITED_BYTES
+            && (first.recent_files == 0 || first.recent_files + first.files.len() < AWAITED_FILES)
+        {
             return Ok(first);
         }
         drop(first);
@@ -44,12 +51,16 @@ impl Baseline {
         // A write to a mapped page updates the file's times only if the page was clean.
         rustix::fs::syncfs(root)?;
         tree::walk_with_paths(root, &|_, _| false, &mut |path, entry| {
+            if let Entry::File(.., stat) = &entry {
+                baseline.bytes += 512 * stat.st_blocks.unsigned_abs();
+            }
             match entry {
                 Entry::File(_, metadata, _, stat) if stat.st_ctime < settled => {
                     let is_simple = stat.st_nlink == 1 && metadata.xattrs.is_empty();
                     baseline.files.insert(baseline.stamp(path, &stat), is_simple);
                 }
                 Entry::File(_, metadata, ..) => {
+                    baseline.recent_files += 1;
                     baseline.recent_bytes = baseline.recent_bytes.saturating_add(metadata.size)
                 }
                 _ => {}
@@ -65,7 +76,7 @@ impl Baseline {
 
     /// Whether no file or directory has changed since shortly before it was taken.
     pub fn is_current(&self, root: BorrowedFd<'_>) -> io::Result<bool> {
-        let Some(settled) = self.settled.filter(|_| self.recent_bytes == 0) else {
+        let Some(settled) = self.settled.filter(|_| self.recent_files == 0) else {
             return Ok(false);
         };
         let (mut is_same, mut files) = (true, 0);

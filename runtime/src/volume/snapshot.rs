@@ -138,7 +138,8 @@ impl Snapshot {
         })?;
         let disk = rustix::fs::statvfs(&self.pool)?;
         if left.count > 0 && disk.f_files > 0 && disk.f_favail < left.count + RESERVE_INODES {
-            return Err(io::Error::other(
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
                 "the node's disk has fewer free inodes than the data has files",
             ));
         }

@@ -65,6 +65,7 @@ def test_drill_has_no_outside_effect_until_it_is_promoted(cluster):
     repository, spare = nas_repository(cluster.scratch), spare_host(cluster, 9)
     configure(cluster.first, repository, schedule="* * * * *")
     backup = back_up(cluster.first)["id"]
+    back_up(cluster.first)
 
     expect_error(spare, "original_running", "backup", "restore", *repository.flags)
     assert spare.listed("volumes") == []
@@ -93,7 +94,8 @@ def test_drill_has_no_outside_effect_until_it_is_promoted(cluster):
     assert not any(job["name"].startswith("report-") for job in spare.items("jobs", "-a"))
     assert "drill" in problem_codes(spare)
 
-    spare.cli("backup", "promote")
+    expect_error(spare, "newer_backup", "backup", "promote")
+    spare.cli("backup", "promote", "--force")
     assert only_holder([spare]) is spare
     wait_until("requests", lambda: receiver.at("/call") and receiver.at("/beat"), 60)
     for name, server in servers.items():
@@ -122,8 +124,8 @@ def test_forked_history_lists_its_choices(cluster):
     assert error["code"] == "ambiguous"
     assert newest["id"] in str(error)
     assert forked in str(error)
-    report = restore_cluster(last, repository, newest["id"])
-    assert (report["drill"], report["time"]) == (False, newest["time"])
+    assert restore_cluster(last, repository, newest["id"], "--drill")["time"] == newest["time"]
+    last.cli("backup", "promote")
     cluster.first = last
     expect_rows(cluster, "old new")
     assert last.json("backup", "restore", "--volume=ledger", "--as=again")["id"] == newest["id"]

@@ -1,26 +1,30 @@
 """`node replace`, and putting one file back."""
 
 import json
+import shutil
 import subprocess
 from dataclasses import replace
 
 import pytest
 
 from ..cluster import ALL_CLIENTS, install_clients
-from ..common import run
+from ..common import run, wait_until
 from ..compose.steps import Workstation, cut_power, home_project, service
 from ..data.steps import expect_output, expect_rows, on, start_database
 from ..volumes.steps import (
     BUSYBOX,
+    RUN,
     archives,
     daemon,
     eventually,
     expect_error,
+    expect_running,
     record,
     start_service,
 )
+from ..volumes.tree import MIB
 from .machines import restic_delayed
-from .repositories import nas_repository
+from .repositories import flip_a_byte, nas_repository
 from .steps import SETUP, back_up, configure, install, new_volume, start_db, wait_until_lost
 
 WORKSTATIONS = replace(
@@ -79,6 +83,11 @@ def test_one_file_is_put_back(cluster, repository):
         (project.files / name).unlink()
         project.cli("backup", "restore", "--path", name)
         assert (project.files / name).read_text() == content
+    project.compose("down")
+    project.files.rename(project.files.with_name("lost"))
+    n1.cli("backup", "restore", "--path", project.directory)
+    project.up()
+    expect_output(n1, "blog-web", "echo $COLOUR; cat /data/rows", "blue old")
     expect_error(n1, "bad_backup", "restore", repository.url)
 
 
@@ -146,3 +155,30 @@ def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
     new.cli("volume", "abandon", "recent")
     expect_rows(cluster, "", "unsaved")
     assert len(back_up(new)["project_files"]) == 3
+
+
+@pytest.mark.destroys_cluster
+def test_damaged_backup_gives_way_to_an_earlier_one(cluster, repository):
+    new, old = cluster.hosts
+    # Its own empty copy is on the new node.
+    new.cli(*RUN, "-d", "--name=reader", "--global", "-v", "ledger:/data:ro", BUSYBOX, *daemon())
+    expect_running(cluster, "reader", new, old)
+    start_database(cluster, old)
+    earlier = back_up(new)["id"]
+    old.cli("exec", "db", "dd", "if=/dev/urandom", "of=/data/large", "bs=1M", "count=8")
+    back_up(new)
+    flip_a_byte(repository.packs()[-1])
+    cut_power(old)
+
+    command = ["node", "replace", old.name]
+    filler = new.path(new.disk / "filler")
+    run("fallocate", "-l", str(shutil.disk_usage(filler.parent).free - 20 * MIB), filler)
+    eventually("the refusal", lambda: new.cli(*command, "--dry-run", check=False).returncode, 1)
+    expect_error(new, "no_space", *command)
+    filler.unlink()
+    wait_until("free space", lambda: new.cli(*command, "--dry-run"))
+    expect_error(new, "backup_failed", *command)
+    expect_error(new, "no_backup", *command)
+    assert new.running_on("db") == []
+    assert new.json(*command, "--yes")["data"][0]["backup"]["id"] == earlier
+    expect_output(new, "db", "ls /data; cat /data/rows", "rows old")

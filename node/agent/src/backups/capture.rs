@@ -88,7 +88,7 @@ pub(super) async fn estimate(
     for indices in writers::groups(&backups.agent, &request.sources).await? {
         let (_, group) = capture.open_group(&indices, &mut outcomes).await;
         let names = group.names();
-        all.push(async move { group.is_too_slow().await.ok()?.then_some(names) });
+        all.push(async move { group.exceeds_pause().await.ok()?.then_some(names) });
     }
     Ok(futures::future::join_all(all).await.into_iter().flatten().collect())
 }

@@ -9,12 +9,14 @@ use futures::future::join_all;
 use gossip_core::origin::Origin;
 use gossip_core::overlay::FloatingAddress;
 use starling_api::types::{Accepted, Complaint};
-use starling_api::volumes::backups::PromoteRequest;
+use starling_api::volumes::backups::{BackupSummary, PromoteRequest};
 use starling_core::Core;
 use starling_core::effect::Ack;
+use starling_core::problems::{Code, Condition};
 
 use super::operation::{Call, Progress};
-use super::{Backups, failed, status};
+use super::repository::Repository;
+use super::{Backups, cause, failed, history, status};
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
@@ -24,6 +26,8 @@ use crate::store::Commit;
 
 pub(super) const NOTICE: &str = "this cluster is a drill: it holds no floating address, runs no schedule, \
     sends no alert, makes no backup, and its containers cannot connect out; fix: `starling backup promote` makes it production";
+const UNFINISHED: &str =
+    "the restore of this drill has not finished; fix: wait for it, or repeat its command";
 const KNOWN_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn refuse_in_drill(agent: &Agent, rule: &str) -> Result<(), ServiceError> {
@@ -32,6 +36,14 @@ pub(crate) async fn refuse_in_drill(agent: &Agent, rule: &str) -> Result<(), Ser
     }
     let complaint = Complaint::new("drill", format!("this cluster is a drill, and {rule}"));
     Err(ServiceError::conflict(complaint.hint("`starling backup promote` makes it production")))
+}
+
+pub(super) fn condition(core: &Core) -> Condition {
+    let is_unfinished =
+        core.state().restore_origin().is_some_and(|origin| origin.ancestors.is_empty());
+    let older = core.state().nodes().find(|(node, _)| core.predates_settings(node));
+    let warning = older.map_or_else(|| if is_unfinished { UNFINISHED } else { NOTICE }.to_owned(), |(_, card)| format!("this cluster is a drill, but {} runs an older version and acts as production; fix: upgrade it, or stop it at once", card.name));
+    Condition::of_warning(Code::Drill, "cluster", warning, "")
 }
 
 /// What still answers of the original cluster.
@@ -129,6 +141,18 @@ impl Backups {
         tokio::time::timeout(KNOWN_WITHIN, known).await.map_err(failed)?
     }
 
+    async fn newer_backup(&self, origin: &Origin) -> Result<Option<BackupSummary>, ServiceError> {
+        let repository =
+            Repository::open(self, self.configured().await?.site(), &Progress::NONE).await?;
+        let is_newer = |backup: &BackupSummary| {
+            origin
+                .ancestors
+                .first()
+                .is_some_and(|own| own.cluster == backup.cluster && own.time < backup.time)
+        };
+        Ok(repository.summaries().into_iter().rfind(is_newer))
+    }
+
     pub(crate) async fn promote(
         &self,
         principal: &Principal,
@@ -148,6 +172,24 @@ impl Backups {
             return Err(original.refusal("shut it down first, or add --force to run both"));
         }
         let mut commit = Commit::default();
+        match self.newer_backup(&origin).await {
+            Ok(Some(newer)) if !request.force => {
+                let complaint = Complaint::new(
+                    "newer_backup",
+                    format!(
+                        "{} is newer than this drill's data",
+                        history::describe(&newer, wall_now())
+                    ),
+                );
+                return Err(ServiceError::conflict(complaint.hint(
+                    "restore that one on an empty cluster, or add --force to go on with this data",
+                )));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                commit.notices.push(format!("cannot look for a newer backup: {}", cause(error)))
+            }
+        }
         commit.notices.extend(original.notices());
         commit.notices.extend(origin.ancestors.first().map(|from| {
             format!(

@@ -132,6 +132,9 @@ pub(super) struct Content {
     /// Set for a path that is known not to be on a share.
     #[serde(default)]
     pub(super) is_local: bool,
+    /// What a plain directory took on its disk. Zero if that is unknown.
+    #[serde(default)]
+    pub(super) bytes: u64,
     pub(super) pause_ms: u64,
     /// Why it may be inconsistent for its application.
     pub(super) defect: Option<String>,

@@ -164,12 +164,12 @@ impl Backups {
         if node == self.agent.facts.node {
             return serde_json::from_value(self.perform(call, progress).await?).map_err(failed);
         }
+        let name = self.agent.store.look(move |core, _| core.node_name(&node)).await?;
         let reply = async {
             let response = lasting::post(&self.agent, node, PATH, &call).await?;
             if !response.status().is_success() {
                 return Ok(Err(failed(format!(
-                    "node {} answered with status {}; upgrade it",
-                    node.short(),
+                    "{name} does not support this ({}); upgrade it",
                     response.status()
                 ))));
             }

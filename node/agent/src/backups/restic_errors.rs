@@ -10,6 +10,7 @@ use crate::error::ServiceError;
 /// Part of each failure that more space would fix. Other nodes report failures only as text.
 pub(super) const NO_SPACE: &str = "restic has run out of space";
 pub(super) const NO_SPACE_HINT: &str = "delete backups with `starling backup rm`, lower the retention, or enlarge the repository; also check the node's own disk";
+pub(super) const DAMAGE: &str = "restic finds data missing or damaged";
 const LINES_KEPT: usize = 4;
 const PACKS_MAX: usize = 256;
 
@@ -60,7 +61,13 @@ impl Errors {
     pub(super) fn add(&mut self, line: &str) {
         let lower = line.to_lowercase();
         let named = MESSAGES.iter().filter(|(text, _)| lower.contains(text));
-        self.mentioned = named.map(|(_, fault)| *fault).chain(self.mentioned).min();
+        let lacks_pack = lower.contains("load(<data/")
+            && ["no such file", "does not exist"].iter().any(|text| lower.contains(text));
+        self.mentioned = named
+            .map(|(_, fault)| *fault)
+            .chain(lacks_pack.then_some(Fault::Damaged))
+            .chain(self.mentioned)
+            .min();
         if lower.contains("pack") {
             let ids = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| is_id(word));
             self.packs
@@ -102,19 +109,18 @@ impl Errors {
                 "restic finds no repository",
                 "check its location and credentials, and that its disk is mounted",
             ),
-            Fault::Damaged => (
-                "restic finds data missing or damaged",
-                "run `starling backup verify`; another backup may be intact",
-            ),
+            Fault::Damaged => {
+                (DAMAGE, "run `starling backup verify`; another backup may be intact")
+            }
             Fault::Incomplete => {
                 ("restic could not access some files", "check their permissions and their disk")
             }
             Fault::Other => (
                 "restic has failed",
-                "check the repository's location and credentials, and the link to it",
+                "check the repository's location and credentials, the link to it, and that it is writable",
             ),
         };
-        failed(format!("{what} on {node}: {}", self.text())).hint(hint)
+        failed(format!("{what} (run on {node}): {}", self.text())).hint(hint)
     }
 }
 

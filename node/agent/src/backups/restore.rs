@@ -31,7 +31,9 @@ use super::moves::Record;
 use super::node_map::NodeMap;
 use super::operation::{Call, Progress};
 use super::repository::Repository;
+use super::repository::health::{self, Health};
 use super::restic::Site;
+use super::restic_errors::{DAMAGE, NO_SPACE};
 use super::unpack::{self, Destination, Location};
 use super::{Backups, Configured, blocking, drill, history, restore_jobs};
 use crate::access::Principal;
@@ -246,7 +248,36 @@ impl Restore {
         Ok(())
     }
 
+    /// It records a snapshot that turns out damaged, so that the next attempt offers an earlier one.
     async fn unpack(
+        &mut self,
+        node: NodeId,
+        content: Content,
+        destination: Destination,
+    ) -> Result<(), ServiceError> {
+        let snapshot = content.snapshot.clone();
+        let complaint = match self.unpack_on(node, content, destination).await {
+            Err(error) if error.code() == "backup_failed" => error.complaint(),
+            result => return result,
+        };
+        if complaint.one_line().contains(NO_SPACE) {
+            return Err(ServiceError::conflict(
+                complaint.hint("free space on that node, and repeat the command"),
+            ));
+        }
+        if !complaint.one_line().contains(DAMAGE) || !self.backups.is_configured(&self.site).await {
+            return Err(ServiceError::conflict(complaint));
+        }
+        let note = move |mut health: Health| {
+            health.lost.extend(snapshot.clone());
+            health.damage.get_or_insert_with(|| "a restore could not read its data".to_owned());
+            Health { needs_full_read: true, ..health }
+        };
+        health::edit(&self.backups.agent, note).await;
+        Err(ServiceError::conflict(complaint.hint("without an id, the next attempt offers an earlier backup of this data, if there is one")))
+    }
+
+    async fn unpack_on(
         &mut self,
         node: NodeId,
         content: Content,

@@ -12,7 +12,7 @@ use super::catalog;
 use super::manifest::{DELETED, DataId, Item, Manifest, Outcome};
 use super::operation::{Call, Progress};
 use super::repository::{Depth, Repository, Sweep};
-use super::restic_errors::NO_SPACE;
+use super::restic_errors::{NO_SPACE, NO_SPACE_HINT};
 use super::{Backups, Configured, capture, cause, failed, inventory, status};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
@@ -237,6 +237,9 @@ impl Run<'_> {
         failure
             .iter()
             .for_each(|why| self.progress.say(format!("cannot maintain the repository: {why}")));
+        if self.manifest.items.iter().any(lacks_space) {
+            self.progress.say(format!("there is not enough space; {NO_SPACE_HINT}"));
+        }
         Ok(failure)
     }
 

@@ -154,9 +154,7 @@ pub(crate) fn conditions(core: &Core, now: WallTime) -> Vec<Condition> {
     let late = next.filter(|due| now.0 > due + OVERDUE_AFTER_MS).map(WallTime).map(|due| {
         of(Code::BackupLate, format!("a backup is overdue since {}", timestamp(due))).since(due)
     });
-    let drill = drill.then(|| {
-        Condition::of_warning(Code::Drill, "cluster", super::drill::NOTICE.to_owned(), "")
-    });
+    let drill = drill.then(|| super::drill::condition(core));
     let found = configured.then(|| Health::of(core).conditions()).into_iter().flatten();
     problem
         .map(|problem| of(Code::BackupFailed, problem))
@@ -214,6 +212,17 @@ pub(super) async fn note_end(agent: &Agent, complete: Option<WallTime>, problem:
         last_complete: complete.or(old.last_complete),
         problem: problem.clone(),
         attempts: complete.map_or(old.attempts, |_| 0),
+        ..old
+    })
+    .await;
+}
+
+/// After a deletion.
+pub(super) async fn note_remaining(agent: &Agent, last_complete: Option<WallTime>) {
+    let problem = last_complete.is_none().then(|| "was deleted".to_owned());
+    edit(agent, move |old| Status {
+        last_complete,
+        problem: old.problem.or(problem.clone()),
         ..old
     })
     .await;

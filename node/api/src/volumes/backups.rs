@@ -166,7 +166,7 @@ pub struct PruneReport {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PromoteRequest {
-    /// Go on although the original cluster answers.
+    /// Go on although the original cluster answers, or has made a newer backup.
     pub force: bool,
 }
 

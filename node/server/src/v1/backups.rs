@@ -142,10 +142,7 @@ async fn replace_node(
     Path(old): Path<String>,
     body: Body<ReplaceRequest>,
 ) -> Result<Response, ServiceError> {
-    service
-        .replace_node(&principal, old, request(body)?)
-        .await
-        .map(|events| streamed(NDJSON, events))
+    service.replace_node(&principal, old, request(body)?).map(|events| streamed(NDJSON, events))
 }
 
 async fn restore_backup(

@@ -58,7 +58,7 @@ pub(crate) enum BackupCommand {
     Restore(RestoreArgs),
     /// Make a drill the production cluster
     Promote {
-        /// Go on although the original cluster answers
+        /// Go on although the original cluster answers, or has made a newer backup
         #[arg(long)]
         force: bool,
     },
@@ -335,9 +335,14 @@ pub(super) async fn follow<T: DeserializeOwned>(
     mut lines: Lines,
     out: Output,
 ) -> Result<T, Failed> {
+    let mut last = String::new();
     while let Some(line) = lines.next().await? {
         match parse(&line)? {
-            BackupEvent::Progress(text) => out.note(&text),
+            BackupEvent::Progress(text) if text == last => {}
+            BackupEvent::Progress(text) => {
+                out.note(&text);
+                last = text;
+            }
             BackupEvent::Done(result) => return Ok(result),
             BackupEvent::Error(complaint) => return Err(complaint.into()),
         }

@@ -64,7 +64,7 @@ impl<'a> Group<'a> {
         Duration::from_millis(self.capture.request.max_pause_ms)
     }
 
-    pub(super) async fn is_too_slow(mut self) -> Result<bool, ServiceError> {
+    pub(super) async fn exceeds_pause(mut self) -> Result<bool, ServiceError> {
         self.originals.retain(|(original, _)| matches!(original, Original::Plain(_)));
         if self.originals.is_empty()
             || writers::tasks(&self.capture.backups.agent, &self.sources).await?.is_empty()
@@ -106,6 +106,7 @@ impl<'a> Group<'a> {
             self.take_baselines().await?;
         }
         let parts = self.save_drafts().await?;
+        let sizes = Vec::from_iter(self.originals.iter().map(|(_, baseline)| baseline.bytes));
         let all = match self.finished_drafts(&parts)? {
             Some(all) if self.is_unchanged().await? => {
                 self.check_sources(&parts).await.map(|()| Some(all))?
@@ -119,7 +120,10 @@ impl<'a> Group<'a> {
             }
         };
         Ok(all.map(|all| {
-            all.into_iter().map(|content| Content { defect: defect.clone(), ..content }).collect()
+            all.into_iter()
+                .zip(sizes)
+                .map(|(content, bytes)| Content { bytes, defect: defect.clone(), ..content })
+                .collect()
         }))
     }
 

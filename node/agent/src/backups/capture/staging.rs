@@ -78,7 +78,7 @@ impl Staging {
             Ok(Placeholders::default())
         });
         *self.placeholders.lock().unwrap_or_else(PoisonError::into_inner) =
-            all.collect::<io::Result<_>>()?;
+            all.collect::<io::Result<_>>().map_err(with_fix)?;
         Ok(())
     }
 
@@ -124,7 +124,20 @@ impl Part {
         let mut snapshot =
             Snapshot::new(source.into(), target.with_extension("pool"), RESERVE_BYTES)?;
         snapshot.set_baseline(baseline);
-        snapshot.prepare().map(|()| Self::Directory(snapshot, target))
+        snapshot.prepare().map_err(with_fix).map(|()| Self::Directory(snapshot, target))
+    }
+}
+
+fn with_fix(error: io::Error) -> io::Error {
+    match error.kind() {
+        kind @ io::ErrorKind::StorageFull => io::Error::new(
+            kind,
+            format!(
+                "{} the node's free space ({error}); free some, or replicate the volume",
+                super::TOO_SLOW
+            ),
+        ),
+        _ => error,
     }
 }
 

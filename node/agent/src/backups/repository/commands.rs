@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_api::types::Complaint;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, PruneReport, PruneRequest,
+    BackupList, BackupQuery, BackupReport, BackupState, PruneReport, PruneRequest,
 };
 
 use super::{Depth, Repository, Sweep, health};
@@ -161,6 +161,13 @@ impl Backups {
                     .map(|warning| format!("no space was freed, because {warning}")),
             )
             .collect();
+        if removed.as_ref().is_ok_and(|ids| !ids.is_empty()) {
+            let complete = repository
+                .own_history()
+                .into_iter()
+                .find(|backup| backup.state == BackupState::Complete);
+            status::note_remaining(&self.agent, complete.map(|backup| backup.time)).await;
+        }
         repository.close().await;
         Ok(PruneReport { removed: Vec::from_iter(removed?), notices })
     }

@@ -59,7 +59,14 @@ impl Repository<'_> {
         let mut history = self.read_all(self.own_history()).await;
         history.sort_by_key(|backup| Some(&*backup.summary.id) != current);
         let mut expired = self.beyond(keep, &history).await?;
-        expired.retain(|id| Some(&**id) != current);
+        let restored = Vec::from_iter(
+            self.catalog
+                .backups()
+                .into_iter()
+                .flat_map(|backup| backup.restored_from)
+                .map(|ancestor| ancestor.id),
+        );
+        expired.retain(|id| Some(&**id) != current && !restored.contains(id));
         let kept = self
             .last_copies(
                 (&history, history.first().map(Backup::items).unwrap_or_default()),

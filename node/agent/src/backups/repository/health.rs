@@ -27,6 +27,8 @@ pub(in crate::backups) struct Health {
     pub verified: Option<WallTime>,
     /// How many parts of the data have been read.
     pub parts_read: u32,
+    /// A restore that meets damage does not say in which pack it is.
+    pub needs_full_read: bool,
     /// What the last check found.
     pub damage: Option<String>,
     /// The packs with wrong content. Only reading them shows that.
@@ -76,7 +78,7 @@ impl Health {
     pub(in crate::backups) fn slow_warning(&self) -> Option<String> {
         let names = few(self.slow.clone()).join(", ");
         (!names.is_empty()).then(|| {
-            format!("a backup cannot capture {names} within its pause; fix: {TOO_SLOW_HINT}")
+            format!("a backup cannot capture {names} within its pause and its node's free space; fix: {TOO_SLOW_HINT}")
         })
     }
 

@@ -33,6 +33,7 @@ pub(in crate::backups) enum Depth {
 impl Repository<'_> {
     /// Returns whether no damage is known.
     pub(in crate::backups) async fn check(&mut self, depth: Depth) -> Result<bool, ServiceError> {
+        let depth = if self.health.needs_full_read { Depth::All } else { depth };
         // Its exclusive lock would be a write, and would fail other clusters' backups.
         let mut command = self.restic.command(&["check", "--no-lock"]);
         command.args(match depth {
@@ -55,7 +56,7 @@ impl Repository<'_> {
         self.restic.output_of(ended)?;
         self.health.packs = self.corrupt(suspects).await?;
         if depth != Depth::Structure {
-            self.health.verified = Some(wall_now());
+            (self.health.verified, self.health.needs_full_read) = (Some(wall_now()), false);
             self.health.parts_read = self.health.parts_read.wrapping_add(1);
         }
         self.unreadable =

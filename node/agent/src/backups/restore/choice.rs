@@ -80,10 +80,10 @@ pub(super) async fn for_volume(
             wanted,
         ) {
             Err(error) if error.code() == "no_such_volume" => continue,
-            selected => selected.map(|(item, _)| {
+            selected => selected?.iter().all(|(item, _)| {
                 item.is_good()
                     && item.snapshot().is_none_or(|id| !repository.health.lost.contains(id))
-            })?,
+            }),
         };
         if is_good && choices.is_empty() {
             return Ok(backup);

@@ -21,7 +21,7 @@ use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest};
 use starling_api::volumes::{CopyRole, VolumeView};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, JobEdit, Reply};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::replacement::{Replacement, find_old};
 use super::{Restore, VISIBLE_WITHIN};
@@ -36,24 +36,28 @@ use crate::backups::restic::Site;
 use crate::backups::unpack::{Destination, Location};
 use crate::backups::{Backups, Configured, cause, failed};
 use crate::error::{ServiceError, refusal};
+use crate::host::clock::wall_now;
 use crate::peer::members::find;
 use crate::store::{Commit, Reader};
 use crate::volumes::fill::Target;
 
+const STOPPED_WITHIN: Duration = Duration::from_secs(90);
 const LOST_WITHIN: Duration = Duration::from_secs(40);
+/// A node that has just joined may not know all members yet.
+const JOINED_WITHIN_MS: u64 = 15_000;
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Backups {
-    pub(crate) async fn replace_node(
+    pub(crate) fn replace_node(
         &self,
         principal: &Principal,
         old: String,
         request: ReplaceRequest,
-    ) -> Result<ByteStream, ServiceError> {
+    ) -> ByteStream {
         let principal = principal.clone();
-        Ok(self.stream(|backups, progress| async move {
+        self.stream(|backups, progress| async move {
             Box::pin(backups.replace_here(principal, old, request, &progress)).await
-        }))
+        })
     }
 
     async fn replace_here(
@@ -89,7 +93,8 @@ impl Backups {
             let complaint =
                 Complaint::new("no_backup", format!("no backup has {}", few(lost).join(", ")));
             return Err(ServiceError::conflict(
-                complaint.hint("--yes goes on without that data; its jobs then do not start"),
+                complaint
+                    .hint("--yes accepts that loss; a job that gets no data at all does not start"),
             ));
         }
         self.agent.audit(&principal, "replace_node", &report.old);
@@ -116,6 +121,13 @@ impl Backups {
                     if error.code() == "node_alive" && Instant::now() < deadline =>
                 {
                     (error, node)
+                }
+                (Err(error), _)
+                    if error.code() == "no_such_node"
+                        && wall_now().0.abs_diff(self.agent.facts.started.0) < JOINED_WITHIN_MS =>
+                {
+                    sleep(ANSWER_WITHIN).await;
+                    continue;
                 }
                 (found, _) => return found,
             };
@@ -289,13 +301,18 @@ impl Restore {
             self.report.notices.push(format!("the tasks of volume {name} wait; `starling volume abandon {name}` starts them without its data"));
             return Ok(());
         };
-        let filled = self
-            .unpack(
-                plan.new,
-                content,
-                Destination::Volume(name, Target::Existing { id, replace: false }),
-            )
-            .await;
+        // A task that has read an empty copy there is still stopping.
+        let deadline = Instant::now() + STOPPED_WITHIN;
+        let filled = loop {
+            let destination =
+                Destination::Volume(name.clone(), Target::Existing { id, replace: false });
+            match self.unpack(plan.new, content.clone(), destination).await {
+                Err(error) if error.code() == "in_use" && Instant::now() < deadline => {
+                    sleep(ANSWER_WITHIN).await
+                }
+                filled => break filled,
+            }
+        };
         filled.map_err(|error| error.because(format!("while restoring {}", item.source)))?;
         let is_filled = |volume: &VolumeView| {
             volume.copies.iter().any(|own| own.key() == id && own.state == CopyRole::Current)

@@ -6,6 +6,7 @@ use gossip_core::container::{Use, is_guarded};
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 
+use gossip_core::resources::show_bytes;
 use gossip_core::spec::{JobKind, JobSpec};
 use gossip_core::volume::{CopyState, Creator, VolumeCopy};
 
@@ -21,6 +22,7 @@ use crate::backups::node_map::NodeMap;
 use crate::backups::repository::{Backup, Quality};
 use crate::backups::restore_jobs::{missing_path, relocate};
 use crate::error::ServiceError;
+use crate::host::usage::FULL_BELOW_BYTES;
 use crate::peer::members::find;
 use crate::store::Reader;
 
@@ -193,7 +195,7 @@ impl Replacement {
                 .iter()
                 .all(|known| !overlap(known.source.name(), item.source.name()))
             {
-                self.manifest.items.push(item.clone());
+                self.manifest.items.push(Item { outcome: Outcome::Planned, ..item.clone() });
             }
         }
         for item in &mut self.manifest.items {
@@ -206,8 +208,12 @@ impl Replacement {
                     own.content()?,
                 ))
             });
+            let skipped = saved.clone().take_while(|(is_damaged, ..)| *is_damaged);
+            self.lost.extend(skipped.map(|(_, backup, _)| {
+                format!("{} as of the damaged backup {}", item.source, backup.id)
+            }));
             let Some(((_, backup, content), id)) =
-                saved.min_by_key(|(is_damaged, ..)| *is_damaged).zip(id.clone())
+                saved.clone().find(|(is_damaged, ..)| !is_damaged).zip(id.clone())
             else {
                 continue;
             };
@@ -242,7 +248,7 @@ impl Replacement {
             return Err(refusal(
                 "changed_before",
                 format!("{} has already taken its place", core.node_name(&begun)),
-                "repeat the command without a new node",
+                "repeat the command without a new node; `starling backup restore --volume NAME --as NAME --node NODE` puts data elsewhere",
             ));
         }
         let saved = self
@@ -255,12 +261,23 @@ impl Replacement {
             saved.into_iter().find(|name| name.starts_with('/') && is_guarded(name, Use::Write));
         let may_have_paths =
             |node: &NodeId| guarded.is_none() || *node == core.me() || cards[node].trusts_jobs;
+        let of_volumes =
+            self.manifest.items.iter().filter(|item| matches!(item.source, Source::Volume { .. }));
+        let (needed, views) = (
+            of_volumes.filter_map(Item::content).map(|content| content.bytes).sum::<u64>(),
+            core.node_views(now.moment),
+        );
+        let free = |node: &NodeId| {
+            Some(views.iter().find(|view| view.id == *node)?.details.as_ref()?.disk?.free)
+        };
+        let is_too_small =
+            |node: &NodeId| free(node).is_some_and(|free| free < needed + FULL_BELOW_BYTES);
         let (wanted, mut order) = (named.or(begun), Vec::from_iter(cards.keys().copied()));
         order.sort_by_key(|node| {
             let (card, is_unfit) = (&cards[node], core.node_conditions(node).next().is_some());
             let plain = card.volumes.values().filter(|copy| copy.mirror.is_none()).count();
             let suits = (
-                self.rival_copy(node, volumes).is_some(),
+                self.rival_copy(node, volumes).is_some() || is_too_small(node),
                 !may_have_paths(node),
                 card.witness || card.cordoned,
                 is_unfit,
@@ -287,6 +304,13 @@ impl Replacement {
                 "no_node",
                 format!("{name} has another replica's copy of {volume}"),
                 "choose a node without one, or join a new node first",
+            ));
+        }
+        if is_too_small(&self.new) && !self.record.is_binding() {
+            return Err(refusal(
+                "no_space",
+                format!("{name} has no space for {} of volumes", show_bytes(needed)),
+                "free some there, or choose another node",
             ));
         }
         if let Some(path) = guarded.as_ref().filter(|_| !may_have_paths(&self.new)) {

@@ -82,10 +82,23 @@ impl Restore {
         manifest: &Manifest,
         wanted: VolumeRestore,
     ) -> Result<(), ServiceError> {
-        let (volumes, (item, content)) = (self.backups.volumes.clone(), select(manifest, &wanted)?);
-        if is_in_place(&wanted) {
-            return self.in_place(item, content, &wanted).await;
+        for (item, content) in select(manifest, &wanted)? {
+            match is_in_place(&wanted) {
+                true => self.in_place(item, content, &wanted).await?,
+                false => self.whole(item, content, &wanted).await?,
+            }
         }
+        self.report.notices.dedup();
+        Ok(())
+    }
+
+    async fn whole(
+        &mut self,
+        item: &Item,
+        content: Content,
+        wanted: &VolumeRestore,
+    ) -> Result<(), ServiceError> {
+        let volumes = self.backups.volumes.clone();
         let text = wanted.new_name.as_ref().unwrap_or(&wanted.name);
         let name = volumes.changeable(&self.principal, text).await.map_err(|error| {
             error.hint("name the new volume with --as NAME, or put a path back with --path PATH")
@@ -96,7 +109,7 @@ impl Restore {
         };
         let existing = volumes.find_volume(&name).await?;
         if let Some(volume) = existing.as_ref().filter(|volume| has_data(volume)) {
-            return self.existing_volume(&name, volume, &wanted, content).await;
+            return self.existing_volume(&name, volume, wanted, content).await;
         } else if existing.is_none_or(|volume| volume.anonymous) {
             volumes
                 .unused_name(&self.principal, text)
@@ -250,6 +263,12 @@ pub(super) fn inner_path(item: &Item, wanted: &VolumeRestore) -> Option<String> 
         item.source.name(),
     );
     let whole = name.join(wanted.path.as_deref().unwrap_or_default().trim_start_matches('/'));
+    if is_in_place(wanted)
+        && matches!(item.source, Source::Path { .. })
+        && Path::new(&own).starts_with(&whole)
+    {
+        return Some(String::new());
+    }
     let inner = std::path::PathBuf::from_iter(whole.strip_prefix(&own).ok()?.components());
     let is_meant = match item.source {
         Source::Image { .. } => false,
@@ -259,10 +278,11 @@ pub(super) fn inner_path(item: &Item, wanted: &VolumeRestore) -> Option<String> 
     is_meant.then(|| inner.to_string_lossy().into_owned())
 }
 
+/// There are several only below a project's directory.
 pub(super) fn select<'a>(
     manifest: &'a Manifest,
     wanted: &VolumeRestore,
-) -> Result<(&'a Item, Content), ServiceError> {
+) -> Result<Vec<(&'a Item, Content)>, ServiceError> {
     let name = &shown(wanted);
     let is_meant = |item: &&Item| {
         inner_path(item, wanted).is_some()
@@ -270,7 +290,11 @@ pub(super) fn select<'a>(
     };
     let found = Vec::from_iter(manifest.items.iter().filter(is_meant));
 
-    if found.len() > 1 {
+    if found
+        .iter()
+        .skip(1)
+        .any(|item| item.node != found[0].node || item.source.name() == found[0].source.name())
+    {
         let nodes =
             Vec::from_iter(found.iter().map(|item| manifest.node_name(&item.node))).join(", ");
         return Err(ServiceError::conflict(
@@ -278,8 +302,7 @@ pub(super) fn select<'a>(
                 .hint("choose one with --from NODE"),
         ));
     }
-    found
-        .first()
-        .and_then(|item| Some((*item, item.content()?.clone())))
-        .ok_or_else(|| no_data(name))
+    let saved =
+        Vec::from_iter(found.into_iter().filter_map(|item| Some((item, item.content()?.clone()))));
+    Some(saved).filter(|all| !all.is_empty()).ok_or_else(|| no_data(name))
 }

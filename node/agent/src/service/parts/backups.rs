@@ -96,14 +96,14 @@ impl Service {
         self.parts.backups.promote(principal, request).await
     }
 
-    pub async fn replace_node(
+    pub fn replace_node(
         &self,
         principal: &Principal,
         old: String,
         request: ReplaceRequest,
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Admin, "replace_node")?;
-        self.parts.backups.replace_node(principal, old, request).await
+        Ok(self.parts.backups.replace_node(principal, old, request))
     }
 
     pub async fn restore_backup(
