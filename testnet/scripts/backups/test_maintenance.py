@@ -60,6 +60,18 @@ def test_backup_whose_data_is_gone_stays_a_problem_until_it_is_removed(cluster, 
     n1.cli("backup", "verify")
 
 
+def test_only_intact_backup_is_not_removed(cluster, repository):
+    n1 = cluster.first
+    files = new_volume(cluster, n1)
+    intact = back_up(n1)["id"]
+    (files / "large").write_bytes(os.urandom(4 * MIB))
+    back_up(n1)
+    repository.packs()[-1].unlink()
+    expect_error(n1, "last_copy", "backup", "rm", intact)
+    configure(n1, repository, "--keep-last=1")
+    assert n1.json("backup", "prune")["removed"] == []
+
+
 def test_unreadable_snapshot_is_set_aside(cluster, repository, n1):
     new_volume(cluster, n1)
     older = back_up(n1)["id"]

@@ -179,7 +179,7 @@ pub(super) async fn publish(
     backup: &BackupSummary,
     manifest: &Manifest,
     progress: &Progress,
-) -> Result<(), ServiceError> {
+) -> Result<Snapshot, ServiceError> {
     let images = manifest.items.iter().filter_map(|item| match &item.source {
         Source::Image { id, .. } => {
             Some(format!("image={}/{id}", item.content()?.snapshot.as_ref()?))
@@ -190,17 +190,22 @@ pub(super) async fn publish(
         .restored_from
         .iter()
         .map(|Ancestor { cluster, id, time }| format!("from={cluster}/{id}/{}", time.0));
-    let mut command = restic.backup(&Vec::from_iter(
+    let tags = Vec::from_iter(
         tags(backup)
             .into_iter()
             .chain([format!("state={}", backup.state.as_str())])
             .chain(ancestors)
             .chain(images),
-    ));
+    );
+    let mut command = restic.backup(&tags);
     // From a pipe, restic would save whatever had arrived when the agent died.
     let text = memory_file(&serde_json::to_vec(manifest).map_err(failed)?).map_err(failed)?;
     command
         .args(["--stdin", "--stdin-filename", &format!("{}.json", backup.state.as_str())])
         .stdin(text);
-    restic.save(command, "saving jobs, secrets and settings", progress).await?.complete().map(drop)
+    restic
+        .save(command, "saving jobs, secrets and settings", progress)
+        .await?
+        .complete()
+        .map(|id| Snapshot { id, tags })
 }

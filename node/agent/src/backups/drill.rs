@@ -52,6 +52,8 @@ pub(super) struct Original {
     pub(super) signs: Vec<String>,
     /// The floating addresses that another machine holds.
     pub(super) held: Vec<Ipv4Addr>,
+    /// Whether there was no address to try.
+    is_unknown: bool,
 }
 
 impl Original {
@@ -66,7 +68,9 @@ impl Original {
 
     /// This cluster would take such an address at its holder's next reboot.
     pub(super) fn notices(&self) -> impl Iterator<Item = String> {
-        self.held.iter().map(|address| format!("{address} is left to the machine that holds it; once it is free, run `starling network address add {address}`"))
+        let unknown = "an earlier version made the backup, so the original cluster cannot be looked for; make sure that it is off";
+        let held = self.held.iter().map(|address| format!("{address} is left to the machine that holds it; once it is free, run `starling network address add {address}`"));
+        held.chain(self.is_unknown.then(|| unknown.to_owned()))
     }
 }
 
@@ -105,6 +109,8 @@ impl Backups {
         original
             .signs
             .extend(running.map(|(member, _)| format!("its node {} is running", member.name)));
+        original.is_unknown =
+            addresses.is_empty() && members.values().all(|member| member.addresses.is_empty());
         Ok(original)
     }
 

@@ -104,8 +104,15 @@ impl<'a> Repository<'a> {
         super::refuse_in_drill(&backups.agent, "writes nothing to the repository").await?;
         progress.say("opening the repository".to_owned());
         let mut repository = Self::unread(backups, site, progress).await?;
-        repository.clear_locks(locks::Need::Shared).await?;
-        repository.reload().await.map(|()| repository)
+        let (locks, catalog) =
+            tokio::try_join!(repository.restic.list("locks"), Catalog::read(&repository.restic))?;
+        repository.set_catalog(catalog);
+        repository.members().await?;
+        if !locks.is_empty() {
+            repository.clear_locks(locks::Need::Shared).await?;
+            repository.reload().await?;
+        }
+        Ok(repository)
     }
 
     async fn unread(
@@ -134,9 +141,12 @@ impl<'a> Repository<'a> {
     }
 
     pub(super) async fn reload(&mut self) -> Result<(), ServiceError> {
-        self.catalog = Catalog::read(&self.restic).await?;
+        Catalog::read(&self.restic).await.map(|catalog| self.set_catalog(catalog))
+    }
+
+    fn set_catalog(&mut self, catalog: Catalog) {
+        self.catalog = catalog;
         self.backups.known_items.lock().retain(|id, _| self.catalog.manifest_of(id).is_some());
-        Ok(())
     }
 
     /// Those of all clusters, oldest first, with what the last maintenance found.

@@ -22,6 +22,8 @@ use super::restic_errors::{Errors, Fault};
 use super::{cause, failed};
 use crate::agent::Agent;
 use crate::error::ServiceError;
+use crate::host::usage::Space;
+use crate::volumes::fill::RESERVE_BYTES;
 
 const INHERITED: [&str; 11] = [
     "PATH",
@@ -159,6 +161,10 @@ impl Restic {
                 format!("{command} -oUpdateHostKeys=no {destination} -s sftp"),
             ];
         }
+        // restic would retry each write to its cache for a minute.
+        let is_full =
+            Space::under(agent.runtime.directory()).is_some_and(|space| space.free < RESERVE_BYTES);
+        restic.options.extend(is_full.then(|| "--no-cache".to_owned()));
         Ok(restic)
     }
 

@@ -117,7 +117,7 @@ impl Errors {
             }
             Fault::Other => (
                 "restic has failed",
-                "check the repository's location and credentials, the link to it, and that it is writable",
+                "check the repository's location and credentials, its link and permissions, and the node's free memory",
             ),
         };
         failed(format!("{what} (run on {node}): {}", self.text())).hint(hint)

@@ -221,10 +221,7 @@ impl Restore {
             original.held.iter().all(|address| FloatingAddress::object(*address) != *name)
         });
         self.report.notices.extend(original.notices());
-        if drill.members.values().all(|member| member.addresses.is_empty()) && addresses.is_empty()
-        {
-            self.report.notices.push("an earlier version made this backup, so the original cluster cannot be looked for; make sure that it is off".to_owned());
-        }
+
         Ok(Origin {
             is_drill: false,
             since: Some(wall_now()),

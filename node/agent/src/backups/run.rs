@@ -229,6 +229,9 @@ impl Run<'_> {
                 .extend(self.manifest.items.iter().filter_map(Item::snapshot).map(str::to_owned));
             is_intact = Err(why);
         }
+        if is_intact.is_err() {
+            self.repository.reload().await?;
+        }
         self.publish().await?;
         let failure = match is_intact {
             Ok(is_intact) => self.maintain(is_intact).await.err().map(cause),
@@ -336,7 +339,6 @@ impl Run<'_> {
             .items
             .retain(|item| !(item.source.is_definition() && is_deleted(item)) || was_saved(item));
         // The other side of a partition may have taken its snapshots for abandoned.
-        self.repository.reload().await?;
         for item in self
             .manifest
             .items
@@ -354,18 +356,12 @@ impl Run<'_> {
         if !self.manifest.report(self.summary.clone()).failures.is_empty() {
             self.summary.state = BackupState::Partial;
         }
-        if let Err(error) =
-            catalog::publish(&self.repository.restic, &self.summary, &self.manifest, self.progress)
-                .await
-        {
-            let complaint = error.complaint();
-            if !complaint.one_line().contains(NO_SPACE) {
-                return Err(ServiceError::conflict(complaint));
-            }
+        let mut published = self.save_manifest().await.map_err(ServiceError::complaint);
+        if published.as_ref().is_err_and(|complaint| complaint.one_line().contains(NO_SPACE)) {
             self.make_room().await;
-            catalog::publish(&self.repository.restic, &self.summary, &self.manifest, self.progress)
-                .await?;
+            published = self.save_manifest().await.map_err(ServiceError::complaint);
         }
+        self.repository.catalog.snapshots.push(published.map_err(ServiceError::conflict)?);
         self.backups
             .known_items
             .lock()
@@ -374,8 +370,12 @@ impl Run<'_> {
         Ok(())
     }
 
+    async fn save_manifest(&self) -> Result<catalog::Snapshot, ServiceError> {
+        catalog::publish(&self.repository.restic, &self.summary, &self.manifest, self.progress)
+            .await
+    }
+
     async fn maintain(&mut self, is_intact: bool) -> Result<(), ServiceError> {
-        self.repository.reload().await?;
         if self.repository.may_be_pruned() {
             return Ok(());
         }

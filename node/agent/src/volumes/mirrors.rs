@@ -115,6 +115,14 @@ pub(crate) struct Replicated {
     pub(crate) snapshot: Snapshot,
     /// Its flushes wait for a replica, so its tasks can be neither paused nor synced.
     pub(crate) is_held: bool,
+    manager: VolumeManager,
+    id: u64,
+}
+
+impl Replicated {
+    pub(crate) fn is_held_now(&self) -> bool {
+        is_held(&self.manager, self.id)
+    }
 }
 
 /// `None` if the id is that of a plain copy.
@@ -125,12 +133,16 @@ pub(crate) async fn replicated(
     if manager.agent.store.look(move |core, _| core.state().mirror(id).is_none()).await? {
         return Ok(None);
     }
-    let is_held = manager.mirrors.status.borrow().get(&id).is_some_and(|status| {
+    let snapshot = Snapshot::new(calls::client(manager)?, id);
+    Ok(Some(Replicated { snapshot, is_held: is_held(manager, id), manager: manager.clone(), id }))
+}
+
+fn is_held(manager: &VolumeManager, id: u64) -> bool {
+    manager.mirrors.status.borrow().get(&id).is_some_and(|status| {
         let copies = 1 + status.links.values().filter(|link| link.is_current).count();
         !status.may_serve
             || status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
-    });
-    Ok(Some(Replicated { snapshot: Snapshot::new(calls::client(manager)?, id), is_held }))
+    })
 }
 
 async fn discard_snapshots(store: Store) {

@@ -328,7 +328,10 @@ async fn prune(request: &PruneRequest, client: &mut Client, out: Output) -> Resu
     } else {
         format!("deleted {}", done.removed.join(" "))
     };
-    show(&done, &done.removed.join("\n"), &text, out)
+    match out.format {
+        Format::Quiet => done.removed.iter().try_for_each(|id| out.line(id)),
+        _ => show(&done, "", &text, out),
+    }
 }
 
 pub(super) async fn follow<T: DeserializeOwned>(

@@ -16,6 +16,8 @@ use crate::volumes::mirrors::Replicated;
 
 /// How long a replicated volume may take to store what its tasks have in memory.
 const WRITE_BACK_WITHIN: Duration = Duration::from_secs(600);
+/// How often it is checked meanwhile whether its writes have become held.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
 
 /// Data that its tasks may be changing.
 pub(super) enum Original {
@@ -145,7 +147,16 @@ fn write_back(volume: &Replicated, deadline: Option<Instant>) -> io::Result<()> 
     if volume.is_held {
         return Ok(());
     }
-    volume.snapshot.write_back(deadline.unwrap_or_else(|| Instant::now() + WRITE_BACK_WITHIN))
+    let deadline = deadline.unwrap_or_else(|| Instant::now() + WRITE_BACK_WITHIN);
+    loop {
+        match volume.snapshot.write_back(deadline.min(Instant::now() + LOOK_EVERY)) {
+            Err(error)
+                if error.kind() == io::ErrorKind::TimedOut
+                    && Instant::now() < deadline
+                    && !volume.is_held_now() => {}
+            result => return result,
+        }
+    }
 }
 
 impl Drop for Staging {

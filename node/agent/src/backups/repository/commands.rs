@@ -193,6 +193,11 @@ impl Repository<'_> {
             false => self.catalog.find(Some(id)).map(|backup| backup.id),
         };
         let doomed = request.ids.iter().map(find).collect::<Result<BTreeSet<_>, _>>()?;
+        if !request.force {
+            self.diagnose().await.map_err(|error| {
+                error.because("it is unknown which backups are intact; --force deletes anyway")
+            })?;
+        }
         for head in history::heads(&self.summaries()).into_iter().filter(|_| !request.force) {
             let line = history::of(&self.summaries(), &head.cluster, &head.restored_from);
             if !line.iter().any(|backup| doomed.contains(&backup.id)) {

@@ -40,11 +40,7 @@ impl Repository<'_> {
         keep: Retention,
         current: Option<&str>,
     ) -> Result<BTreeSet<String>, ServiceError> {
-        self.reload().await?;
-        if !self.check(Depth::Structure).await? {
-            self.repair().await?;
-            self.assess().await?;
-        }
+        self.diagnose().await?;
         self.expire(keep, current, Sweep::Thorough).await
     }
 

@@ -31,7 +31,7 @@ pub(in crate::backups) enum Depth {
 }
 
 impl Repository<'_> {
-    /// Returns whether no damage is known.
+    /// Returns whether no damage is known. It also reads the catalog again.
     pub(in crate::backups) async fn check(&mut self, depth: Depth) -> Result<bool, ServiceError> {
         let depth = if self.health.needs_full_read { Depth::All } else { depth };
         // Its exclusive lock would be a write, and would fail other clusters' backups.
@@ -43,8 +43,12 @@ impl Repository<'_> {
             }
             Depth::All => Some("--read-data".to_owned()),
         });
-        let mut ended =
-            self.restic.attempt(command, "checking the repository", self.progress).await?;
+        let (ended, catalog) = tokio::join!(
+            self.restic.attempt(command, "checking the repository", self.progress),
+            Catalog::read(&self.restic)
+        );
+        self.catalog = catalog?;
+        let mut ended = ended?;
         let found = ended
             .fault
             .take_if(|fault| *fault == Fault::Damaged)
@@ -211,6 +215,15 @@ impl Repository<'_> {
             return Ok(false);
         }
         self.restic.output_of(ended).map(|_| true)
+    }
+
+    /// Finds out which backups are intact, as a deletion must know.
+    pub(super) async fn diagnose(&mut self) -> Result<(), ServiceError> {
+        if !self.check(Depth::Structure).await? {
+            self.repair().await?;
+            self.assess().await?;
+        }
+        Ok(())
     }
 
     /// Finds the backups that still lack data. Call it after a repair.

@@ -45,7 +45,7 @@ struct Lock {
     pid: u32,
 }
 
-/// A host's name, and its restic processes, whoever has started them.
+/// A host's name, and its restic processes, including other users'.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::backups) struct Processes(String, BTreeSet<u32>);
 
@@ -65,7 +65,7 @@ impl Processes {
     }
 }
 
-enum Member {
+pub(super) enum Member {
     Running(BTreeSet<u32>),
     LostSince(u64),
     Unknown,
@@ -145,7 +145,7 @@ impl Repository<'_> {
     }
 
     /// Also records their host names, for when they are lost.
-    async fn members(&mut self) -> Result<Vec<(String, Member)>, ServiceError> {
+    pub(super) async fn members(&mut self) -> Result<Vec<(String, Member)>, ServiceError> {
         let look = |core: &Core, now: Now| {
             let heard = |node| {
                 now.wall.0.saturating_sub(

@@ -11,7 +11,7 @@ use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest};
 
 use crate::cli::cluster::backups::{RepositoryArgs, follow, show};
 use crate::cli::errors::Failed;
-use crate::cli::output::Output;
+use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
 pub(super) const EXAMPLES: &str = "The old node is removed for good. If the command is interrupted, run it again.\n\n\
@@ -42,8 +42,10 @@ pub(super) async fn run(args: ReplaceArgs, client: &mut Client, out: Output) -> 
         accept_loss: args.yes,
     };
     let plan: ReplaceReport = follow(client.post_lines(&path, &request).await?, out).await?;
-    if args.dry_run {
-        return show(&plan, &plan.new, &describe(&plan).join("\n"), out).map(|()| 0);
+    if args.dry_run && out.format == Format::Human {
+        return describe(&plan).iter().try_for_each(|line| out.line(line)).map(|()| 0);
+    } else if args.dry_run {
+        return show(&plan, &plan.new, "", out).map(|()| 0);
     }
     describe(&plan).iter().for_each(|line| out.warn(line));
     if !args.yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
