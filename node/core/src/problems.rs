@@ -111,6 +111,7 @@ codes! {
     VolumeFilling "volume_filling" Warning 0,
     BackupFailed "backup_failed" Warning 0,
     BackupLate "backup_late" Warning 0,
+    BackupForked "backup_forked" Warning 0,
     BackupTooSlow "backup_too_slow" Warning 0,
     Drill "drill" Warning 0,
     CertificateExpiring "certificate_expiring" Warning 0,

@@ -118,6 +118,7 @@ def test_forked_history_lists_its_choices(cluster):
     n1.cli("exec", "db", "sh", "-ec", record("rows", "new"))
     newest, forked = back_up(n1), back_up(fork)["id"]
     assert backup_ids(n1) == [oldest, source, newest["id"], forked]
+    eventually("the problem", lambda: "backup_forked" in problem_codes(fork), True)
     power_off_together([*cluster.hosts, fork])
 
     error = error_of(last.cli("backup", "restore", *repository.flags, "--json", check=False))
@@ -132,4 +133,5 @@ def test_forked_history_lists_its_choices(cluster):
 
     configure(last, repository, "--keep-last=1")
     own = back_up(last)["id"]
-    assert backup_ids(last) == [newest["id"], forked, own]
+    assert backup_ids(last) == [source, newest["id"], forked, own]
+    assert "backup_forked" not in problem_codes(last)

@@ -8,11 +8,18 @@ from dataclasses import replace
 import pytest
 
 from ..common import wait_until
+from ..compose.steps import error_of
 from ..data.steps import expect_output, expect_rows, start_database
 from ..volumes.steps import eventually, expect_error, record, start_service
 from ..volumes.tree import MIB
 from .machines import destroy, replace_hosts
-from .repositories import path_repository, s3_repository, sftp_repository
+from .repositories import (
+    flip_a_byte,
+    nas_repository,
+    path_repository,
+    s3_repository,
+    sftp_repository,
+)
 from .steps import back_up, configure, new_volume, restore_cluster, start_db
 
 pytestmark = pytest.mark.destroys_cluster
@@ -90,3 +97,18 @@ def test_restore_can_be_repeated_after_a_wrong_password_and_a_power_cut(cluster)
     restore_cluster(host, repository)
     expect_rows(cluster)
     assert [file.stat().st_size for file in host.find("large")] == [16 * MIB] * 2
+
+
+def test_damaged_backup_names_an_earlier_one(cluster):
+    n1, repository = cluster.first, nas_repository(cluster.scratch)
+    configure(n1, repository)
+    start_database(cluster, n1)
+    earlier = back_up(n1)["id"]
+    n1.cli("exec", "db", "dd", "if=/dev/urandom", "of=/data/large", "bs=1M", "count=8")
+    back_up(n1)
+    flip_a_byte(repository.packs()[-1])
+    replace_hosts(cluster, 1)
+    failed = cluster.first.cli("backup", "restore", *repository.flags, "--json", check=False)
+    assert earlier in error_of(failed)["hint"]
+    restore_cluster(cluster.first, repository, earlier)
+    expect_rows(cluster)

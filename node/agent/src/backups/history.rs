@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_core::moment::WallTime;
-use gossip_core::origin::Ancestor;
+use gossip_core::origin::{Ancestor, Origin};
 use starling_api::times::{age, timestamp};
 use starling_api::types::Complaint;
 use starling_api::volumes::backups::BackupSummary;
@@ -43,6 +43,26 @@ pub(super) fn heads(all: &[BackupSummary]) -> Vec<BackupSummary> {
         last.values().any(|other| distance(backup, &other.cluster, &other.restored_from) > Some(0))
     };
     last.values().copied().filter(|backup| !is_continued(backup)).cloned().collect()
+}
+
+/// A cluster of the same descent that has made a backup since this one's last but one.
+/// One interval would miss a slower cluster on the same schedule. `all` has the oldest first.
+pub(super) fn live_fork<'a>(
+    all: &'a [BackupSummary],
+    cluster: &str,
+    origin: &Origin,
+) -> Option<&'a str> {
+    let is_in_line =
+        |id: &str| id == cluster || origin.ancestors.iter().any(|own| own.cluster == id);
+    let own = all.iter().filter(|backup| backup.cluster == cluster);
+    let since = own.rev().take(2).last().map(|backup| backup.time).max(origin.since);
+    let found = all.iter().rfind(|other| {
+        Some(other.time) > since
+            && distance(other, cluster, &origin.ancestors).is_none()
+            && (is_in_line(&other.cluster)
+                || other.restored_from.iter().any(|from| is_in_line(&from.cluster)))
+    });
+    found.map(|other| &*other.cluster)
 }
 
 pub(super) fn describe(backup: &BackupSummary, now: WallTime) -> String {
@@ -116,6 +136,26 @@ pub(super) mod tests {
             ("a1 b2", "a1 b2"),
         ] {
             assert_eq!(ids(heads(&Vec::from_iter(all.split(' ').map(backup)))), expected, "{all}");
+        }
+    }
+
+    #[test]
+    fn a_fork_is_live_while_it_makes_backups() {
+        let origin = Origin {
+            ancestors: backup("b0<a1").restored_from,
+            since: Some(WallTime(3)),
+            ..Origin::default()
+        };
+        for (text, expected) in [
+            ("a1 a2 b4<a1", None),
+            ("a1 b4<a1 a5", Some("a")),
+            ("a1 c4<a1", Some("c")),
+            ("b4<a1 c5<b4<a1 b6<a1", Some("c")),
+            ("a4 b5<a1 b6<a1", None),
+            ("a1 z4", None),
+        ] {
+            let all = Vec::from_iter(text.split(' ').map(backup));
+            assert_eq!(live_fork(&all, "b", &origin), expected, "{text}");
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) enum Fault {
 }
 
 /// In lower case. Of several faults, the least is the cause.
-const MESSAGES: [(&str, Fault); 15] = [
+const MESSAGES: [(&str, Fault); 16] = [
     ("no space left", Fault::Full),
     ("insufficient storage", Fault::Full),
     ("quota exceeded", Fault::Full),
@@ -38,6 +38,7 @@ const MESSAGES: [(&str, Fault); 15] = [
     ("repository contains errors", Fault::Damaged),
     ("loadindex returned errors", Fault::Damaged),
     ("not found", Fault::Damaged),
+    ("unknown blob", Fault::Damaged),
     ("could not load snapshot", Fault::Damaged),
     ("failed to load snapshot", Fault::Damaged),
     ("verification failed", Fault::Damaged),
@@ -126,12 +127,10 @@ impl Errors {
 
 /// Leaves out the lines of Go's stack traces, which have no space or start with a tab.
 fn text_of(line: &str) -> Option<String> {
-    let message = serde_json::from_str::<serde_json::Value>(line)
-        .ok()
-        .and_then(|json| Some(json["message"].as_str()?.replace('\n', " ")));
-    message
-        .or_else(|| (line.contains(' ') && !line.starts_with('\t')).then(|| line.to_owned()))
-        .map(|text| text.chars().take(300).collect())
+    let json = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let lines = json["message"].as_str().unwrap_or(line).lines();
+    let text = Vec::from_iter(lines.filter(|line| line.contains(' ') && !line.starts_with('\t')));
+    (!text.is_empty()).then(|| text.join(" ").chars().take(300).collect())
 }
 
 #[cfg(test)]
@@ -155,6 +154,13 @@ mod tests {
             errors.add(line);
             assert_eq!(errors.fault(code), expected, "{line} {code:?}");
         }
+    }
+
+    #[test]
+    fn a_stack_trace_in_json_is_left_out() {
+        let mut errors = Errors::default();
+        errors.add(r#"{"message":"Unknown blob 71\nmain.main\n\tmain.go:1 +0x2"}"#);
+        assert_eq!((&*errors.text(), errors.mentioned), ("Unknown blob 71", Some(Fault::Damaged)));
     }
 
     #[test]

@@ -159,11 +159,25 @@ impl Restore {
         if let Some(wanted) = request.volume {
             return self.one_volume(&manifest, wanted).await;
         }
-        repository.catalog.check_snapshots(&manifest.items)?;
+        let earlier = choice::complete_before(&repository, &backup);
+        let offer_earlier = |error: ServiceError| match &earlier {
+            Some(other) => error.hint_first(&format!(
+                "{} may be intact; give its id to restore it",
+                history::describe(other, wall_now())
+            )),
+            None => error,
+        };
+        repository.catalog.check_snapshots(&manifest.items).map_err(offer_earlier)?;
         let origin = self.origin(backup, &mut manifest, &request).await?;
         (self.report.drill, self.is_beside_original) =
             (origin.is_drill, origin.is_drill || origin.is_fork);
-        self.cluster(manifest, origin).await
+        let complaint = match self.cluster(manifest, origin).await {
+            Err(error) if error.code() == "backup_failed" => error.complaint(),
+            result => return result,
+        };
+        let is_damage = complaint.one_line().contains(DAMAGE);
+        let error = ServiceError::conflict(complaint);
+        Err(if is_damage { offer_earlier(error) } else { error })
     }
 
     /// Decides whether this cluster becomes production.
@@ -257,9 +271,10 @@ impl Restore {
             Err(error) if error.code() == "backup_failed" => error.complaint(),
             result => return result,
         };
-        if complaint.one_line().contains(NO_SPACE) {
+        if [NO_SPACE, "No space left"].iter().any(|text| complaint.one_line().contains(text)) {
+            let name = self.backups.agent.store.look(move |core, _| core.node_name(&node)).await?;
             return Err(ServiceError::conflict(
-                complaint.hint("free space on that node, and repeat the command"),
+                complaint.hint(format!("free space on {name}, and repeat the command")),
             ));
         }
         if !complaint.one_line().contains(DAMAGE) || !self.backups.is_configured(&self.site).await {

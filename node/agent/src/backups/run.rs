@@ -82,7 +82,11 @@ impl Backups {
         configured: &Configured,
         progress: &Progress,
     ) -> Result<(BackupReport, Option<String>), ServiceError> {
-        let repository = Repository::open_to_write(self, configured.site(), progress).await?;
+        let mut repository = Repository::open_to_write(self, configured.site(), progress).await?;
+        let all = repository.summaries();
+        repository.health.fork =
+            super::history::live_fork(&all, &repository.cluster, &repository.origin)
+                .map(str::to_owned);
         let summary = BackupSummary {
             id: format!("{:012x}", rand::random::<u64>() >> 16),
             time: wall_now(),

@@ -46,6 +46,8 @@ pub(in crate::backups) struct Health {
     pub hostnames: BTreeMap<NodeId, String>,
     /// When the lock of an unreachable member was removed.
     pub lock_broken: Option<WallTime>,
+    /// Another cluster of the same descent that also writes backups here.
+    pub fork: Option<String>,
 }
 
 pub(in crate::backups) fn object() -> ObjectName {
@@ -83,7 +85,10 @@ impl Health {
     }
 
     pub(in crate::backups) fn conditions(&self) -> impl Iterator<Item = Condition> + use<> {
+        let fork = self.fork.as_ref().map(|cluster| format!("after a restore, cluster {cluster:.12} also runs these jobs and backs up into this \
+                 repository; fix: shut one of the two down, or give it its own repository"));
         let all = [
+            (Code::BackupForked, fork),
             (Code::BackupDamaged, self.damage_warning()),
             (Code::BackupTooSlow, self.slow_warning()),
         ];

@@ -50,6 +50,15 @@ pub(super) fn for_cluster(repository: &Repository<'_>) -> Result<BackupSummary, 
     Err(history::ambiguous("the newest backup has only some of the data", choices, wall_now()))
 }
 
+pub(super) fn complete_before(
+    repository: &Repository<'_>,
+    backup: &BackupSummary,
+) -> Option<BackupSummary> {
+    let line = history::of(&repository.summaries(), &backup.cluster, &backup.restored_from);
+    let mut earlier = line.into_iter().skip_while(|other| other.id != backup.id).skip(1);
+    earlier.find(|other| other.state == BackupState::Complete)
+}
+
 /// The newest that has the data, also if it is partial. `is_named` says that the user chose the repository.
 pub(super) async fn for_volume(
     repository: &Repository<'_>,

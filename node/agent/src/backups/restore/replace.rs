@@ -17,7 +17,7 @@ use gossip_core::state::State;
 use runtime::image::Digest;
 use starling_api::text::few;
 use starling_api::types::Complaint;
-use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest};
+use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest, ReplacedData};
 use starling_api::volumes::{CopyRole, VolumeView};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Description, JobEdit, Reply};
@@ -72,9 +72,9 @@ impl Backups {
             Err(error) if error.code() == "no_repository" => None,
             site => Some(site?),
         };
-        let history: Arc<[Backup]> = match &site {
-            Some(site) => self.history(site, progress).await?.into(),
-            None => Arc::default(),
+        let (history, has_gaps) = match &site {
+            Some(site) => self.history(site, progress).await?,
+            None => Default::default(),
         };
         let (new, backups) = (request.new, Arc::clone(&history));
         let mut plan = self
@@ -83,6 +83,10 @@ impl Backups {
             .read(move |reader| Replacement::plan(reader, old, new.as_deref(), &backups))
             .await??;
         let mut report = plan.report();
+        let unknown = "the data of an unreadable snapshot, which may be newer";
+        report
+            .data
+            .extend(has_gaps.then(|| ReplacedData { name: unknown.to_owned(), backup: None }));
         if request.dry_run {
             return Ok(report);
         }
@@ -99,7 +103,7 @@ impl Backups {
         }
         self.agent.audit(&principal, "replace_node", &report.old);
         let mut restore = Restore::new(self, principal, site.unwrap_or_default(), progress).await?;
-        restore.images(&history).await?;
+        progress.while_attended(Box::pin(restore.images(&history))).await?;
         let replaced = restore.replace(&mut plan, text).await;
         replaced.map_err(|error| {
             error.hint_first(&format!("`starling node replace {}` continues from here", report.old))
@@ -142,18 +146,27 @@ impl Backups {
         }
     }
 
-    /// A backup that cannot be read may be the newest that has something.
-    async fn history(&self, site: &Site, progress: &Progress) -> Result<Vec<Backup>, ServiceError> {
+    /// A backup that cannot be read may be the newest that has something. Also returns
+    /// whether the listing has gaps.
+    async fn history(
+        &self,
+        site: &Site,
+        progress: &Progress,
+    ) -> Result<(Arc<[Backup]>, bool), ServiceError> {
         progress.say("reading the backups".to_owned());
         let repository = Repository::open(self, site.clone(), progress).await?;
-        let all = repository.read_all(repository.own_history()).await;
+        let mut all = repository.read_all(repository.own_history()).await;
+        for Backup { items, lost, .. } in &mut all {
+            let snapshots = items.iter().flatten().filter_map(Item::snapshot);
+            lost.extend(snapshots.filter(|id| !repository.catalog.has(id)).map(str::to_owned));
+        }
         if let Some(Backup { summary, .. }) =
             all.iter().find(|backup| backup.items.is_none() && !backup.summary.damaged)
         {
             return Err(failed(format!("cannot read backup {}", summary.id))
                 .hint("try again, or run `starling backup prune`, which marks damaged backups"));
         }
-        Ok(all)
+        Ok((all.into(), repository.catalog.has_gaps))
     }
 }
 
