@@ -83,7 +83,6 @@ def test_unreadable_snapshot_is_set_aside(cluster, repository, n1):
     n1.cli("backup", "verify")
 
 
-@pytest.mark.breadth
 def test_schedule_finds_damage_without_a_backup(cluster, repository):
     n1 = cluster.first
     back_up(n1)
