@@ -139,10 +139,11 @@ impl<'a> Group<'a> {
     async fn is_unchanged(&mut self) -> Result<bool, ServiceError> {
         for (original, baseline) in &mut self.originals {
             let Some(directory) = original.directory() else { return Ok(false) };
-            let (lent, is_current) = (std::mem::take(baseline), &mut false);
-            (*is_current, *baseline) =
+            let lent = std::mem::take(baseline);
+            let (is_current, returned) =
                 blocking(move || Ok((lent.is_current(directory.as_fd())?, lent))).await?;
-            if !*is_current {
+            *baseline = returned;
+            if !is_current {
                 return Ok(false);
             }
         }

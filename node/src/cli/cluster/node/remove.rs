@@ -2,7 +2,7 @@
 //!
 //! On a terminal it asks before it gives up volumes. Scripts are never asked, and get a warning.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use starling_api::member_types::{NodeDetail, RemovedNode};
@@ -86,14 +86,11 @@ async fn confirm(node: &str, client: &mut Client) -> Result<(), Failed> {
         return Ok(());
     }
     let (name, volumes) = (view.name, volumes.join("\n  "));
-    write!(
-        io::stderr(),
+    let question = format!(
         "Removing {name} gives up these volumes, and their tasks start without the data:\n  \
-         {volumes}\nRemove {name}? [y/N] "
-    )?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+         {volumes}\nRemove {name}?"
+    );
+    if super::is_confirmed(&question)? {
         return Ok(());
     }
     let hint = format!(

@@ -1,6 +1,6 @@
 //! `node replace`: shows what a dead node's replacement loses, and then carries it out.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use starling_agent::host::clock::wall_now;
@@ -49,10 +49,7 @@ pub(super) async fn run(args: ReplaceArgs, client: &mut Client, out: Output) -> 
     }
     describe(&plan).iter().for_each(|line| out.warn(line));
     if !args.yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-        write!(io::stderr(), "Replace {}? [y/N] ", plan.old)?;
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        if !super::is_confirmed(&format!("Replace {}?", plan.old))? {
             return Err(
                 Complaint::new("cancelled", format!("{} was not replaced", plan.old)).into()
             );
