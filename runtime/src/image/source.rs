@@ -3,11 +3,11 @@
 //! The documents are kept byte for byte. Any node can therefore verify, without the registry,
 //! that a digest names an image, and which images it names on other architectures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Digest, Document, INDEX_DEPTH, Platform, Reference};
+use super::{Descriptor, Digest, Document, INDEX_DEPTH, Platform, Reference};
 
 /// The architectures that agents run on. A pull fetches the manifests of these and no others,
 /// because Docker Hub counts each one against its rate limit.
@@ -34,6 +34,9 @@ pub struct ImageSource {
     pub digest: Digest,
     /// The digest of this image's manifest.
     pub manifest: Digest,
+    /// The architectures that the index lists this image for. They override its config.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub architectures: BTreeSet<String>,
     /// Other images of the same index, by architecture.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub siblings: BTreeMap<String, Sibling>,
@@ -65,13 +68,18 @@ impl SourceDocuments {
         let mut unvisited = self.by_digest();
         let mut pending: Vec<(Digest, Option<Platform>)> = vec![(digest, None)];
         let (mut own, mut siblings) = (None, BTreeMap::new());
+        let (mut entries, mut own_manifests) = (Vec::<Descriptor>::new(), BTreeSet::new());
         while let Some((next, platform)) = pending.pop() {
             let Some(bytes) = unvisited.remove(&next) else { continue };
             match Document::parse(&bytes, None).ok()? {
                 Document::Index(index) => {
+                    entries.extend_from_slice(&index.entries);
                     pending.extend(index.entries.into_iter().map(|it| (it.digest, it.platform)));
                 }
-                Document::Manifest(manifest) if manifest.config.digest == *id => own = Some(next),
+                Document::Manifest(manifest) if manifest.config.digest == *id => {
+                    own = Some(next);
+                    own_manifests.insert(next);
+                }
                 Document::Manifest(manifest) => {
                     let sibling = Sibling { id: manifest.config.digest, manifest: next };
                     let linux = platform.filter(|it| it.os() == "linux");
@@ -79,7 +87,20 @@ impl SourceDocuments {
                 }
             }
         }
-        Some(ImageSource { name: self.name.clone(), digest, manifest: own?, siblings })
+        let architectures = entries
+            .iter()
+            .filter(|entry| own_manifests.contains(&entry.digest))
+            .filter_map(|entry| entry.platform.as_ref())
+            .filter(|platform| platform.os() == "linux")
+            .map(|platform| platform.architecture().to_owned())
+            .collect();
+        Some(ImageSource {
+            name: self.name.clone(),
+            digest,
+            manifest: own?,
+            architectures,
+            siblings,
+        })
     }
 
     pub(super) fn by_digest(&self) -> BTreeMap<Digest, Vec<u8>> {

@@ -173,8 +173,8 @@ async fn odd_givers_of_tokens_are_errors_and_nothing_is_endless() {
         ("no more than before", token("bad"), needs),
         ("a refusal", Reply::new(401, ""), needs),
         ("endless", endless, long),
-        ("elsewhere", Reply::new(302, "").with("Location", "http://127.0.0.1:1/"), |error| {
-            matches!(error, RegistryError::Status { status: 302, .. })
+        ("a redirect loop", Reply::new(302, "").with("Location", "/token"), |error| {
+            matches!(error, RegistryError::Circles { .. })
         }),
     ];
     for (what, give, check) in cases {
@@ -264,4 +264,50 @@ async fn a_missing_credential_helper_fails_only_pulls_that_need_credentials() {
     let private = Stub::start(|_| unauthorised("Basic realm=\"here\""));
     let error = registry(Stage::new().refused(&format!("{}/app", private.host()), &options).await);
     assert!(matches!(error, RegistryError::CredentialHelper { .. }), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_redirected_token_endpoint_keeps_credentials_on_its_own_server() {
+    let other = Stub::start(|_| token("good"));
+    let target = format!("http://{}/token", other.host());
+    let both = tokens(
+        &Image::usual(),
+        |token, _| token == "good",
+        move |_, request| {
+            let next = if request.path == "/moved" { target.as_str() } else { "/moved" };
+            Reply::new(307, "").with("Location", next)
+        },
+    );
+    let name = format!("{}/app", both.registry.host());
+    let login = as_user(&both.registry, password("me", "secret"));
+    Stage::new().pull_with(&name, &login).await.unwrap();
+    assert_eq!(both.giver.seen()[1].header("authorization"), Some(basic("me:secret").as_str()));
+    assert_eq!(other.seen()[0].header("authorization"), None);
+
+    let identity = as_user(&both.registry, Credential::Identity("secret".to_owned()));
+    let error = registry(Stage::new().refused(&name, &identity).await);
+    assert!(matches!(error, RegistryError::Status { status: 307, .. }), "{error:?}");
+    assert_eq!((both.giver.count("POST", "/moved"), other.seen().len()), (1, 1));
+}
+
+#[tokio::test]
+async fn a_challenge_after_a_redirect_is_answered_anonymously() {
+    let image = Image::usual();
+    for credential in [password("me", "secret"), Credential::Identity("secret".to_owned())] {
+        let target = tokens(&image, |token, _| token == "public", |_, _| token("public"));
+        let base = format!("http://{}/v2/moved/", target.registry.host());
+        let front = Stub::start(move |request| {
+            Reply::new(307, "").with("Location", request.path.replace("/v2/", &base))
+        });
+        let (stage, login) = (Stage::new(), as_user(&front, credential));
+        stage.pull_with(&format!("{}/app", front.host()), &login).await.unwrap();
+        stage.holds(&image);
+        let seen = target.giver.seen();
+        let [request] = &seen[..] else { panic!("{seen:?}") };
+        assert!(request.is("GET", "scope=repository%3Amoved%2Fapp%3Apull"), "{request:?}");
+        assert!(request.header("authorization").is_none() && request.body.is_empty());
+        for request in target.registry.seen() {
+            assert!(matches!(request.header("authorization"), None | Some("Bearer public")));
+        }
+    }
 }

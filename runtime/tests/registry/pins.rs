@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runtime::image::{Digest, PinnedImage, Platform, PullOptions, RegistryError};
+use runtime::image::{Digest, ImageError, PinnedImage, Platform, PullOptions, RegistryError};
 use serde_json::json;
 
 use super::image::{Image, Layer, OCI_INDEX};
@@ -84,4 +84,20 @@ async fn a_pinned_image_is_pulled_by_digest_and_the_moved_tag_is_never_downloade
     let error = registry(Stage::new().refused(&name, &pinned(deleted, None)).await);
     assert!(matches!(error, RegistryError::TagMoved { .. }), "{error:?}");
     assert_eq!(stub.count("GET", &new.layers[0].digest().to_string()), 0);
+}
+
+#[tokio::test]
+async fn an_index_overrides_the_architecture_of_a_config() {
+    let (shelf, _stub, name) = serve();
+    // Both configs name this machine's architecture.
+    let (_, native, foreign) = publish(&shelf, "1");
+    let options = PullOptions { platform: Some(Platform::new("linux", FOREIGN, "")), ..options() };
+    let info = Stage::new().pull_with(&name, &options).await.unwrap();
+    assert_eq!(info.id, foreign.id());
+    assert_eq!(Vec::from_iter(&info.sources[0].architectures), [FOREIGN]);
+    assert_eq!(info.sources[0].siblings[Platform::here().architecture()].id, native.id());
+
+    shelf.put_manifest("latest", OCI_INDEX, &index(vec![entry(&foreign, json!(null))]));
+    let error = Stage::new().refused(&name, &options).await;
+    assert!(matches!(error, ImageError::Platform { .. }), "{error:?}");
 }

@@ -239,3 +239,24 @@ async fn progress_tells_of_each_layer_how_far_it_is() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_index_entry_with_the_artifact_type_of_a_config_is_an_image() {
+    let image = Image::usual();
+    let platform = json!({ "os": "linux", "architecture": Platform::here().architecture() });
+    let mut typed = entry(&image, platform);
+    typed["artifactType"] = json!("application/vnd.oci.image.config.v1+json");
+    let shelf = Shelf::of("hidden", &image);
+    shelf.put_manifest("latest", OCI_INDEX, &index(vec![typed]));
+    let stub = Stub::start(move |request| shelf.answer(request));
+    assert_eq!(Stage::new().pull(&format!("{}/app", stub.host())).await.unwrap().id, image.id());
+}
+
+#[tokio::test]
+async fn a_manifest_may_be_served_as_binary_octet_stream() {
+    let image = Image::usual();
+    let shelf = Shelf::of("latest", &image);
+    shelf.put_manifest("latest", "binary/octet-stream", &image.manifest);
+    let stub = Stub::start(move |request| shelf.answer(request));
+    assert_eq!(Stage::new().pull(&format!("{}/app", stub.host())).await.unwrap().id, image.id());
+}

@@ -51,9 +51,11 @@ async fn another_server_gives_a_layer_and_is_shown_nothing() {
 #[tokio::test]
 async fn another_server_that_asks_who_we_are_is_not_told() {
     let image = Image::usual();
-    for challenge in ["Basic realm=\"x\"", "Bearer realm=\"http://127.0.0.1:1/token\""] {
+    let giver = Stub::start(|_| refusal(401, "UNAUTHORIZED", "tell me"));
+    let bearer = format!("Bearer realm=\"http://{}/token\"", giver.host());
+    for challenge in ["Basic realm=\"x\"".to_owned(), bearer] {
         let other = Stub::start(move |_| {
-            refusal(401, "UNAUTHORIZED", "tell me").with("WWW-Authenticate", challenge)
+            refusal(401, "UNAUTHORIZED", "tell me").with("WWW-Authenticate", challenge.as_str())
         });
         let place = format!("http://{}/", other.host());
         let stub = sending(&image, move |_| place.clone());
@@ -62,6 +64,7 @@ async fn another_server_that_asks_who_we_are_is_not_told() {
         let error = registry(error);
         let status = matches!(error, RegistryError::Status { status: 401, .. });
         assert!(status && !error.to_string().contains("tell me"), "{error:?}");
+        assert!(giver.seen().iter().all(|request| request.header("authorization").is_none()));
         assert!(other.seen().iter().all(|request| request.header("authorization").is_none()));
     }
 }

@@ -11,6 +11,10 @@ use crate::image::{Digest, Reference};
 /// What an attestation is marked with by Docker's builder.
 const REFERENCE_TYPE: &str = "vnd.docker.reference.type";
 
+/// The media types of an image's config. An index may repeat one as an entry's `artifactType`.
+const CONFIG_TYPES: [&str; 2] =
+    ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
+
 /// The whole name, as containerd and Docker write it.
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
 
@@ -69,7 +73,9 @@ impl Written {
             media_type: self.media_type.unwrap_or_default(),
             digest,
             size,
-            is_note: self.artifact_type.is_some_and(|kind| !kind.is_empty())
+            is_note: self
+                .artifact_type
+                .is_some_and(|kind| !kind.is_empty() && !CONFIG_TYPES.contains(&kind.as_str()))
                 || said(REFERENCE_TYPE).is_some()
                 || platform.as_ref().is_some_and(Platform::is_unknown),
             platform,
@@ -123,8 +129,7 @@ impl Descriptor {
 
     pub(super) fn check_config(&self) -> Result<(), String> {
         match self.media_type.as_str() {
-            "application/vnd.oci.image.config.v1+json"
-            | "application/vnd.docker.container.image.v1+json" => Ok(()),
+            kind if CONFIG_TYPES.contains(&kind) => Ok(()),
             other => Err(format!("its config is {}: it is not a container image", shown(other))),
         }
     }

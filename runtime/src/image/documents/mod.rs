@@ -158,7 +158,11 @@ fn kind_of(media_type: &str) -> Result<Option<Kind>, String> {
     match plain.as_str() {
         OCI_MANIFEST | DOCKER_MANIFEST => Ok(Some(Kind::Manifest)),
         OCI_INDEX | DOCKER_LIST => Ok(Some(Kind::Index)),
-        "" | "application/json" | "text/plain" | "application/octet-stream" => Ok(None),
+        ""
+        | "application/json"
+        | "text/plain"
+        | "application/octet-stream"
+        | "binary/octet-stream" => Ok(None),
         old if old.starts_with(SCHEMA_1) => Err(too_old()),
         _ => Err(format!("it is {}, which is not an image", shown(media_type))),
     }

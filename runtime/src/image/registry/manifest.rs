@@ -109,7 +109,8 @@ impl Lookup<'_> {
             }
             let config_bytes = config(session, &manifest.config, self.images).await?;
             let config = ImageConfig::parse(&config_bytes)?;
-            check(&manifest, &config, self.platform)?;
+            let is_listed = self.is_listed(parent.as_ref(), Digest::of(&bytes));
+            check(&manifest, &config, self.platform, is_listed)?;
             if let Some(index) = &parent {
                 documents.extend(self.siblings(session, index, cache).await);
             }
@@ -117,6 +118,16 @@ impl Lookup<'_> {
             return Ok(Found { manifest, manifest_bytes: bytes, config, config_bytes, source });
         }
         Err(document("the image's manifest", "its indexes are nested too deeply"))
+    }
+
+    /// Whether the index, or the job's pin, assigns this manifest to the wanted architecture.
+    fn is_listed(&self, index: Option<&Index>, manifest: Digest) -> bool {
+        let entries = index.into_iter().flat_map(|index| &index.entries);
+        let mut platforms = entries
+            .filter(|entry| entry.digest == manifest)
+            .filter_map(|entry| entry.platform.as_ref());
+        platforms.any(|platform| platform.architecture() == self.platform.architecture())
+            || self.pinned.is_some_and(|pinned| pinned.manifest == Some(manifest))
     }
 
     fn choose(&self, index: &Index) -> Result<Digest, ImageError> {
@@ -211,7 +222,12 @@ async fn whole(answer: Answer, what: &'static str, max: usize) -> Result<Vec<u8>
 }
 
 /// What the digests cannot show: that the two belong together, and to this machine.
-fn check(manifest: &Manifest, config: &ImageConfig, here: &Platform) -> Result<(), ImageError> {
+fn check(
+    manifest: &Manifest,
+    config: &ImageConfig,
+    here: &Platform,
+    is_listed: bool,
+) -> Result<(), ImageError> {
     let (given, named) = (manifest.layers.len(), config.layers.len());
     if given != named {
         let why = format!("it names {named} layers, and the manifest has {given}");
@@ -219,9 +235,14 @@ fn check(manifest: &Manifest, config: &ImageConfig, here: &Platform) -> Result<(
     }
     let made_for = Platform::new(&config.os, &config.architecture, &config.variant);
     let same = |ours: &str, theirs: &str| theirs.is_empty() || ours == theirs;
-    if !same(here.os(), made_for.os()) || !same(here.architecture(), made_for.architecture()) {
+    let is_native = same(here.architecture(), made_for.architecture());
+    if !(same(here.os(), made_for.os()) && (is_native || is_listed)) {
         let has = vec![made_for.to_string()];
         return Err(ImageError::Platform { wanted: here.to_string(), has });
+    }
+    if !is_native {
+        // Cross-compiled images often keep the builder's architecture in their config.
+        tracing::warn!(config = %made_for, wanted = %here, "the image's config contradicts its index");
     }
     Ok(())
 }

@@ -7,19 +7,23 @@
 //!
 //! Invariant: credentials and tokens go to the very server that was named (scheme, host and
 //! port), and credentials to the realm of its own challenge; once an answer has sent us to
-//! another server, nothing is shown any more, whatever that one asks for and wherever it sends
-//! us next. From TLS nothing leads to where there is none.
+//! another server, neither is sent again. Such a server's challenge is answered only with an
+//! anonymous token. A registry with TLS never leads to a server without it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, LOCATION, USER_AGENT};
+use hyper::header::{
+    AUTHORIZATION, HOST, HeaderMap, HeaderName, LOCATION, USER_AGENT, WWW_AUTHENTICATE,
+};
 use hyper::{Method, Request, StatusCode};
 use tokio::sync::{Mutex, OnceCell};
 
+use super::challenge::Challenge;
 use super::line::{Body, Content, Lines, Pieces};
 use super::refusal::{REFUSAL_BYTES_MAX, plain};
 use super::retry::{Met, Tries};
@@ -30,7 +34,7 @@ use super::{Credential, Patience, RegistryError, RegistryOptions, Speak};
 const AGENT: &str = concat!("starling/", env!("CARGO_PKG_VERSION"));
 
 /// How often one request may be sent elsewhere: as often as browsers go along.
-const REDIRECTS_MAX: usize = 10;
+pub(super) const REDIRECTS_MAX: usize = 10;
 
 /// What is to be done with a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +58,8 @@ pub(super) struct Session {
     pub(super) patience: Patience,
     /// The header that shows who we are, once that was asked for.
     pub(super) pass: Mutex<Option<String>>,
+    /// The `Authorization` headers for the targets of redirects, obtained without credentials.
+    anonymous: Mutex<BTreeMap<Server, String>>,
     met: AtomicBool,
 }
 
@@ -90,6 +96,11 @@ impl Ask {
 }
 
 impl Answer {
+    pub(super) fn challenge(&self) -> Option<Challenge> {
+        let headers = self.headers.get_all(WWW_AUTHENTICATE).iter();
+        Challenge::choose(headers.filter_map(|header| header.to_str().ok()))
+    }
+
     pub(super) fn header(&self, name: &HeaderName) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -124,6 +135,7 @@ impl Session {
             from_helper: OnceCell::new(),
             patience: options.patience.clone(),
             pass: Mutex::default(),
+            anonymous: Mutex::default(),
             met: AtomicBool::new(false),
         })
     }
@@ -194,9 +206,14 @@ impl Session {
         let mut url = ask.url.clone();
         let mut ours = url.server == self.server;
         let mut renewed = false;
+        let mut challengers = Vec::new();
         let mut left = REDIRECTS_MAX;
         loop {
-            let pass = if ours { self.pass.lock().await.clone() } else { None };
+            let pass = if ours {
+                self.pass.lock().await.clone()
+            } else {
+                self.anonymous.lock().await.get(&url.server).cloned()
+            };
             let make = || {
                 let content = Content::Whole(ask.content.clone());
                 self.request(&ask.method, &url, &ask.headers, pass.as_deref(), content)
@@ -209,6 +226,19 @@ impl Session {
                 renewed = true;
                 url = answer.url.clone();
                 self.renew(pass, answer).await?;
+                continue;
+            }
+            if answer.status == StatusCode::UNAUTHORIZED
+                && self.wish == Wish::Pull
+                && answer.url.server != self.server
+                && !challengers.contains(&answer.url.server)
+                && let Some(Challenge::Bearer { realm, service }) = answer.challenge()
+            {
+                url = answer.url;
+                answer.body.little(REFUSAL_BYTES_MAX).await;
+                challengers.push(url.server.clone());
+                let token = self.token(&realm, service.as_deref(), Some(&url)).await?;
+                self.anonymous.lock().await.insert(url.server.clone(), format!("Bearer {token}"));
                 continue;
             }
             if !redirects(answer.status, &ask.method) {
@@ -322,7 +352,7 @@ impl Session {
 }
 
 /// Whether to go on elsewhere. What changes something there is not sent a second time.
-fn redirects(status: StatusCode, method: &Method) -> bool {
+pub(super) fn redirects(status: StatusCode, method: &Method) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
         && (method == Method::GET || method == Method::HEAD)
 }

@@ -5,14 +5,14 @@
 //! registry takes it. Several requests that are refused at once get one new token among them.
 
 use bytes::Bytes;
-use hyper::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use hyper::header::CONTENT_TYPE;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::challenge::Challenge;
 use super::line::Content;
 use super::refusal::REFUSAL_BYTES_MAX;
-use super::session::{Answer, Session, Wish};
+use super::session::{Answer, Ask, REDIRECTS_MAX, Session, Wish, redirects};
 use super::url::{Url, escape};
 use super::{Credential, RegistryError, credential_helper};
 
@@ -30,8 +30,7 @@ impl Session {
         if *pass != shown {
             return Ok(());
         }
-        let challenges = answer.headers.get_all(WWW_AUTHENTICATE).iter();
-        let challenge = Challenge::choose(challenges.filter_map(|header| header.to_str().ok()));
+        let challenge = answer.challenge();
         answer.body.little(REFUSAL_BYTES_MAX).await;
         if let Some(helper) = &self.helper {
             let answer =
@@ -45,7 +44,7 @@ impl Session {
             None => return Err(self.unauthorised()),
             Some(Challenge::Basic) => self.credential().and_then(Credential::basic),
             Some(Challenge::Bearer { realm, service }) => {
-                Some(format!("Bearer {}", self.token(&realm, service.as_deref()).await?))
+                Some(format!("Bearer {}", self.token(&realm, service.as_deref(), None).await?))
             }
         };
         // The same again would be refused again.
@@ -56,44 +55,77 @@ impl Session {
         Ok(())
     }
 
-    async fn token(&self, realm: &str, service: Option<&str>) -> Result<String, RegistryError> {
+    /// Fetches a token for the registry, or an anonymous one for the target of a `redirect`.
+    pub(super) async fn token(
+        &self,
+        realm: &str,
+        service: Option<&str>,
+        redirect: Option<&Url>,
+    ) -> Result<String, RegistryError> {
         let url =
             Url::parse(realm).ok_or_else(|| self.nonsense("returned an invalid token URL"))?;
         let url = self.check(url)?;
         let actions = if self.wish == Wish::Pull { "pull" } else { "pull,push" };
-        let scope = format!("repository:{}:{actions}", self.repository);
-        let (url, form) = match self.credential() {
-            Some(Credential::Identity(token)) => (url, Some(form(token, service, &scope))),
+        let repository = redirect.and_then(repository_of).unwrap_or(self.repository.as_str());
+        let scope = format!("repository:{repository}:{actions}");
+        let credential = self.credential().filter(|_| redirect.is_none());
+        let ask = match credential {
+            Some(Credential::Identity(token)) => Ask {
+                content: Some(Bytes::from(form(token, service, &scope))),
+                ..Ask::new(Method::POST, url)
+                    .with(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            },
             _ => {
                 let url = service.map_or(url.clone(), |service| url.with("service", service));
-                (url.with("scope", &scope), None)
+                Ask::new(Method::GET, url.with("scope", &scope))
             }
         };
-        let method = if form.is_some() { Method::POST } else { Method::GET };
-        let kind = "application/x-www-form-urlencoded".to_owned();
-        let headers: Vec<_> = form.iter().map(|_| (CONTENT_TYPE, kind.clone())).collect();
-        let basic = self.credential().and_then(Credential::basic);
-        let make = || {
-            let content = Content::Whole(form.clone().map(Bytes::from));
-            self.request(&method, &url, &headers, basic.as_deref(), content)
-        };
-        let given = self.lines.ask(&url.server, self.allowed(&url.server), make).await?;
-        let (head, body) = given.into_parts();
-        match head.status {
+        let mut answer = self.request_token(&ask, credential.and_then(Credential::basic)).await?;
+        answer.ours &= redirect.is_none();
+        match answer.status {
             StatusCode::OK => {}
-            StatusCode::BAD_REQUEST | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            StatusCode::BAD_REQUEST | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+                if answer.ours =>
+            {
                 return Err(self.unauthorised());
             }
-            _ => {
-                let (status, headers) = (head.status, head.headers);
-                let answer = Answer { status, headers, body, url, ours: true };
-                return Err(self.refusal(answer, "token").await);
-            }
+            _ => return Err(self.refusal(answer, "token").await),
         }
-        let bytes = body.whole("a token", TOKEN_BYTES_MAX).await?;
+        let bytes = answer.body.whole("a token", TOKEN_BYTES_MAX).await?;
         let token: Option<Token> = serde_json::from_slice(&bytes).ok();
         let token = token.and_then(|it| it.token.or(it.access_token)).filter(|it| !it.is_empty());
         token.ok_or_else(|| self.nonsense("returned an invalid token response"))
+    }
+
+    /// Follows the redirects of a token endpoint. Credentials stay on the endpoint's own server.
+    async fn request_token(
+        &self,
+        ask: &Ask,
+        basic: Option<String>,
+    ) -> Result<Answer, RegistryError> {
+        let (mut url, mut ours) = (ask.url.clone(), true);
+        for _ in 0..=REDIRECTS_MAX {
+            let pass = basic.as_deref().filter(|_| ours);
+            let make = || {
+                let content = Content::Whole(ask.content.clone());
+                self.request(&ask.method, &url, &ask.headers, pass, content)
+            };
+            let given = self.lines.ask(&url.server, self.allowed(&url.server), make).await?;
+            let (head, body) = given.into_parts();
+            let answer = Answer { status: head.status, headers: head.headers, body, url, ours };
+            let keeps_method = matches!(answer.status.as_u16(), 307 | 308);
+            if !keeps_method && !redirects(answer.status, &ask.method) {
+                return Ok(answer);
+            }
+            url = self.next(&answer)?;
+            ours &= url.server == ask.url.server;
+            // The body contains the identity token.
+            if !ours && ask.content.is_some() {
+                return Ok(answer);
+            }
+            answer.body.little(REFUSAL_BYTES_MAX).await;
+        }
+        Err(RegistryError::Circles { host: self.host.clone() })
     }
 
     pub(super) fn unauthorised(&self) -> RegistryError {
@@ -107,6 +139,11 @@ impl Session {
             None => RegistryError::NeedsCredentials { host, repository },
         }
     }
+}
+
+/// The repository in `/v2/REPOSITORY/KIND/REFERENCE`. A redirect may change it.
+fn repository_of(url: &Url) -> Option<&str> {
+    url.path.split('?').next()?.strip_prefix("/v2/")?.rsplitn(3, '/').nth(2)
 }
 
 fn form(identity: &str, service: Option<&str>, scope: &str) -> String {

@@ -91,10 +91,14 @@ pub(super) fn forced(architecture: &str, id: ContentHash) -> ImagePins {
     ImagePins { digest: None, images }
 }
 
-/// Pins an image and the others of its index. `None` if its config names no known platform.
+/// Pins an image and the others of its index. `None` if its platform is unknown.
 pub(super) fn pins_of(info: &ImageInfo, name: Option<&Reference>) -> Option<ImagePins> {
-    let architecture = architecture_of(&info.platform)?;
     let source = name.and_then(|name| info.source(name));
+    let listed = source.into_iter().flat_map(|source| &source.architectures);
+    let mut architectures: Vec<_> = listed.filter_map(|listed| architecture_of(listed)).collect();
+    if architectures.is_empty() {
+        architectures.push(architecture_of(&info.platform)?);
+    }
     let siblings = source.into_iter().flat_map(|source| &source.siblings);
     let mut images: BTreeMap<_, _> = siblings
         .filter_map(|(architecture, it)| {
@@ -103,6 +107,8 @@ pub(super) fn pins_of(info: &ImageInfo, name: Option<&Reference>) -> Option<Imag
         })
         .collect();
     let manifest = source.map(|source| source.manifest).or(info.manifest).map(hash);
-    images.insert(architecture.to_owned(), ImagePin { id: hash(info.id), manifest });
+    for architecture in architectures {
+        images.insert(architecture.to_owned(), ImagePin { id: hash(info.id), manifest });
+    }
     Some(ImagePins { digest: source.map(|source| hash(source.digest)), images })
 }
