@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use gossip_core::container::{ImageSpec, MountSpec, RootSpec, Use, is_guarded};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{GroupSpec, Program, TaskSpec};
+use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
 /// A record is written before its job, which may wait this long for its dependencies.
@@ -106,6 +107,48 @@ pub(crate) fn resolve(path: &Path) -> PathBuf {
         Some(real)
     };
     path.ancestors().find_map(real).unwrap_or_else(|| path.to_owned())
+}
+
+/// Whether others may keep their files in a directory. Many systems give each user a private group
+/// with the same id and a umask of 002, so that group does not count.
+fn is_shared(directory: &fs::Metadata) -> bool {
+    let mode = Mode::from_raw_mode(directory.mode());
+    mode.intersects(Mode::SVTX | Mode::WOTH)
+        || (mode.contains(Mode::WGRP) && directory.gid() != directory.uid())
+}
+
+/// The user's nearest directory above a resolved path, if only unshared directories lead from it to
+/// the path. A file has none, because it could be a hard link.
+fn enclosing_directory(uid: u32, path: &Path) -> Option<&Path> {
+    if path.components().any(|part| part == Component::ParentDir) {
+        return None;
+    }
+    for above in path.ancestors() {
+        let found = match above.symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            found => found.ok()?,
+        };
+        // Some database images make their own directory sticky and world-writable.
+        if !found.is_dir() || (above != path && is_shared(&found)) {
+            return None;
+        }
+        if found.uid() == uid {
+            return Some(above);
+        }
+    }
+    None
+}
+
+/// Whether a mount point below `top` contains `path` or is inside it. Bind mounts are recursive.
+fn crosses_mount(mountinfo: &str, top: &Path, path: &Path) -> bool {
+    const ESCAPES: [(&str, &str); 4] =
+        [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
+    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).any(|field| {
+        let point =
+            ESCAPES.into_iter().fold(field.to_owned(), |text, (from, to)| text.replace(from, to));
+        let point = Path::new(&point);
+        !top.starts_with(point) && (path.starts_with(point) || point.starts_with(path))
+    })
 }
 
 /// The records in an agent's data directory.
@@ -207,7 +250,20 @@ impl Grants {
                 .filter_map(|(_, name)| self.get(name))
                 .any(|old| old.allows(path, how) || is_beside(&old))
         };
-        owners.next() == Some(uid) || (owners.any(|owner| owner == uid) && was_granted())
+        owners.next() == Some(uid)
+            || self.may_adopt(uid, path)
+            || (owners.any(|owner| owner == uid) && was_granted())
+    }
+
+    /// Whether the path is a directory inside one of the user's, such as `./db` after Docker has run
+    /// the project. This exposes nothing new: the user may already mount the enclosing directory.
+    fn may_adopt(&self, uid: u32, path: &Path) -> bool {
+        let Some(top) = enclosing_directory(uid, path) else { return false };
+        // The lossy conversion below would hide the mounts of a path that is not UTF-8.
+        path.to_str().is_some()
+            && !resolve(&self.data).starts_with(top)
+            && fs::read("/proc/self/mountinfo")
+                .is_ok_and(|mounts| !crosses_mount(&String::from_utf8_lossy(&mounts), top, path))
     }
 
     pub(crate) fn put(&self, fingerprint: &ContentHash, grant: &Grant) -> io::Result<()> {
@@ -243,6 +299,8 @@ impl Grants {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+
     use gossip_core::container::ContainerSpec;
     use gossip_core::spec::{JobKind, JobSpec};
 
@@ -288,6 +346,61 @@ mod tests {
             assert_eq!(grants.review(4242, &wanted), Err(path.into()));
         }
         assert_eq!(grants.review(4242, &[("/srv/open".into(), Use::Write)]), Ok(BTreeMap::new()));
+    }
+
+    #[test]
+    fn a_user_adopts_only_directories_inside_an_unshared_directory_of_their_own() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let root = resolve(temporary.path());
+        let (grants, project) = (Grants::of(&root.join("agent")), root.join("project"));
+        let set_mode = |name: &str, mode| {
+            fs::set_permissions(project.join(name), fs::Permissions::from_mode(mode)).expect("set");
+        };
+        for name in ["", "db", "data", "data/db", "../foreign"] {
+            fs::create_dir(project.join(name)).expect("created");
+            set_mode(name, 0o755);
+        }
+        if chown(&project, Some(4242), Some(4242)).is_err() {
+            eprintln!("skipped: changing owners needs root");
+            return;
+        }
+        fs::write(root.join("foreign/file"), "").expect("written");
+        fs::hard_link(root.join("foreign/file"), project.join("hard")).expect("linked");
+        symlink("../foreign", project.join("link")).expect("linked");
+        symlink("../absent", project.join("dangling")).expect("linked");
+        let allows =
+            |uid, name: &str| grants.is_owner(uid, &resolve(&project.join(name)), Use::Write);
+        for name in ["db", "data/db", "data/missing"] {
+            assert!(allows(4242, name) && !allows(4243, name), "{name}");
+        }
+        for name in ["hard", "link", "dangling", "../foreign", "db/missing/../../../foreign"] {
+            assert!(!allows(4242, name), "{name}");
+        }
+        assert!(!Grants::of(&project.join("agent")).may_adopt(4242, &project.join("db")));
+        set_mode("data", 0o1777);
+        assert!(!allows(4242, "data/db"));
+        for (group, mode, expected) in
+            [(4242, 0o775, true), (100, 0o775, false), (4242, 0o757, false), (4242, 0o1755, false)]
+        {
+            chown(&project, None, Some(group)).expect("changed");
+            set_mode("", mode);
+            assert_eq!(allows(4242, "db"), expected, "group {group}, mode {mode:o}");
+        }
+    }
+
+    #[test]
+    fn adoption_stops_at_mount_points() {
+        let top = Path::new("/home/my app");
+        for (below, expected) in [
+            ("", false),
+            ("/media", false),
+            ("/data", true),
+            ("/data/db", true),
+            ("/data/db/inner", true),
+        ] {
+            let mountinfo = format!(r"30 1 8:1 / /home/my\040app{below} rw - ext4 /dev/sda1 rw");
+            assert_eq!(crosses_mount(&mountinfo, top, &top.join("data/db")), expected, "{below}");
+        }
     }
 
     #[test]
