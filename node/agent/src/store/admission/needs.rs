@@ -21,6 +21,9 @@ use starling_api::frameworks::document::{Content, Document};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::frameworks::kubernetes::pod::resource_of;
 
+/// The host files that any job may mount read-only.
+const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
 /// A port of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Port {
@@ -166,7 +169,7 @@ pub(super) fn of_job(spec: &JobSpec) -> Vec<Need> {
         rebalances: _,
         order: _,
         prefers: _,
-        // Only admins may use host paths at all.
+        // Only admins may use the host paths that need a grant.
         host_grant: _,
         unknown: _,
     } in groups
@@ -428,8 +431,9 @@ impl Needs<'_> {
         let MountOptions { must_exist: _, propagate: _, no_copy: _, no_exec: _, uid: _, gid: _ } =
             mount.options();
         match mount {
-            MountSpec::Bind { source: _, target: _, read_only: _, options: _ } => {
-                self.admin_if(true, "it mounts a path of its host")
+            MountSpec::Bind { source, target: _, read_only, options: _ } => {
+                let is_time_zone = *read_only && TIME_ZONE_FILES.contains(&source.as_str());
+                self.admin_if(!is_time_zone, "it mounts a path of its host")
             }
             MountSpec::Volume { name, target: _, read_only: _, options: _ } => {
                 self.all.extend(Need::volume(self.namespace, name).filter(|_| !name.is_empty()))
@@ -465,6 +469,35 @@ impl Needs<'_> {
                 self.all.push(Need::Object(ObjectName::new(Kind::Secret, self.namespace, name)))
             }
             Some(Tls::Acme) | None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_read_only_time_zone_mounts_need_no_admin() {
+        for (source, read_only, needs_admin) in [
+            ("/etc/localtime", true, false),
+            ("/etc/timezone", true, false),
+            ("/etc/localtime", false, true),
+            ("/etc/timezone/../shadow", true, true),
+            ("/etc/ssl/certs", true, true),
+        ] {
+            let root = RootSpec::Image(ImageSpec::named("app:1".to_owned()));
+            let mut container = ContainerSpec::new(root, Vec::new());
+            container.mounts.push(MountSpec::Bind {
+                source: source.into(),
+                target: "/etc/localtime".into(),
+                read_only,
+                options: MountOptions::default(),
+            });
+            let mut needs = Needs { namespace: "shop", all: Vec::new() };
+            needs.container(&container, false);
+            let found = needs.all.iter().any(|need| matches!(need, Need::Admin(_)));
+            assert_eq!(found, needs_admin, "{source}, read-only: {read_only}");
         }
     }
 }
