@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Descriptor, Digest, Document, INDEX_DEPTH, Platform, Reference};
+use super::{Descriptor, Digest, Document, INDEX_DEPTH, Index, Platform, Reference};
 
-/// The architectures that agents run on. A pull fetches the manifests of these and no others,
+/// The architectures that agents run on. A pull fetches the manifests of these at most,
 /// because Docker Hub counts each one against its rate limit.
 pub(super) const NODE_ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
@@ -40,6 +40,9 @@ pub struct ImageSource {
     /// Other images of the same index, by architecture.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub siblings: BTreeMap<String, Sibling>,
+    /// The node architectures that the index has an image for, fetched or not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub available: BTreeSet<String>,
 }
 
 /// Another image of the same index.
@@ -94,12 +97,22 @@ impl SourceDocuments {
             .filter(|platform| platform.os() == "linux")
             .map(|platform| platform.architecture().to_owned())
             .collect();
+        let index = Index { entries };
+        let available = NODE_ARCHITECTURES
+            .into_iter()
+            .filter(|architecture| {
+                let entry = index.choose(&Platform::new("linux", architecture, ""));
+                entry.is_ok_and(|entry| entry.platform.is_some())
+            })
+            .map(str::to_owned)
+            .collect();
         Some(ImageSource {
             name: self.name.clone(),
             digest,
             manifest: own?,
             architectures,
             siblings,
+            available,
         })
     }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use runtime::image::{Digest, ImageError, PinnedImage, Platform, PullOptions, RegistryError};
+use runtime::image::{
+    Digest, ImageError, PinnedImage, Platform, PullOptions, RegistryError, pull_manifests,
+};
 use serde_json::json;
 
 use super::image::{Image, Layer, OCI_INDEX};
@@ -100,4 +102,28 @@ async fn an_index_overrides_the_architecture_of_a_config() {
     shelf.put_manifest("latest", OCI_INDEX, &index(vec![entry(&foreign, json!(null))]));
     let error = Stage::new().refused(&name, &options).await;
     assert!(matches!(error, ImageError::Platform { .. }), "{error:?}");
+}
+
+#[tokio::test]
+async fn another_architectures_manifest_is_fetched_only_once_the_cluster_has_it() {
+    let (shelf, stub, name) = serve();
+    let (digest, native, foreign) = publish(&shelf, "1");
+    let (stage, here) = (Stage::new(), Platform::here().architecture().to_owned());
+    let uniform = PullOptions { architectures: Some([here.clone()].into()), ..options() };
+    let source = stage.pull_with(&name, &uniform).await.unwrap().sources.remove(0);
+    assert!(source.siblings.is_empty() && source.available.contains(FOREIGN));
+    assert_eq!(stub.count("GET", "/manifests/"), 2);
+
+    // The tag moves, and then a node of the other architecture joins.
+    publish(&shelf, "2");
+    let pinned = Some(PinnedImage { id: native.id(), digest: Some(digest), manifest: None });
+    let architectures = Some([here, FOREIGN.to_owned()].into());
+    let mixed = PullOptions { architectures, pinned, ..options() };
+    let completed = pull_manifests(&stage.images, &source.name, &mixed).await.unwrap().unwrap();
+    assert_eq!(completed.siblings[FOREIGN].id, foreign.id());
+
+    // The stored manifest outlives that node.
+    let again = stage.pull_with(&name, &PullOptions { pinned, ..uniform }).await.unwrap();
+    assert_eq!(again.sources, [completed]);
+    assert_eq!(stub.count("GET", &foreign.digest().to_string()), 1);
 }

@@ -15,7 +15,7 @@ use starling_api::text::chain;
 
 use super::{ImageManager, Outlet, in_store};
 
-pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, Tagging, pull};
+pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, Tagging, pull, pull_manifests};
 
 /// Takes an archive of `docker save` or an OCI layout in. Blocks.
 pub(crate) fn load(

@@ -3,7 +3,7 @@
 //! Both are read whole, so both have bounds, whatever their length is said to be. What a
 //! digest names is checked against it before anything in it is believed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::Method;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
@@ -36,6 +36,7 @@ type Cache = BTreeMap<Digest, Vec<u8>>;
 pub(super) struct Lookup<'a> {
     pub(super) reference: &'a Reference,
     pub(super) platform: &'a Platform,
+    pub(super) architectures: Option<&'a BTreeSet<String>>,
     pub(super) pinned: Option<PinnedImage>,
     pub(super) images: &'a Images,
 }
@@ -112,7 +113,10 @@ impl Lookup<'_> {
             let is_listed = self.is_listed(parent.as_ref(), Digest::of(&bytes));
             check(&manifest, &config, self.platform, is_listed)?;
             if let Some(index) = &parent {
-                documents.extend(self.siblings(session, index, cache).await);
+                let stored = self.images.source_documents(&manifest.config.digest);
+                let mut known = cache.clone();
+                known.extend(stored.iter().flat_map(SourceDocuments::by_digest));
+                documents.extend(self.siblings(session, index, &known).await);
             }
             let source = SourceDocuments::new(self.reference, documents);
             return Ok(Found { manifest, manifest_bytes: bytes, config, config_bytes, source });
@@ -146,6 +150,11 @@ impl Lookup<'_> {
                 continue;
             };
             if architecture == self.platform.architecture() || entry.platform.is_none() {
+                continue;
+            }
+            // A stored manifest costs no request, and dropping it would change the pins of jobs.
+            let is_wanted = self.architectures.is_none_or(|wanted| wanted.contains(architecture));
+            if !is_wanted && !cache.contains_key(&entry.digest) {
                 continue;
             }
             let fetched = manifest(session, self.reference, Some(entry.digest), cache).await;

@@ -50,6 +50,6 @@ pub use credential_helper::CredentialHelpers;
 pub use error::RegistryError;
 pub use options::{Patience, PinnedImage, PullOptions, PushOptions, RegistryOptions, Speak};
 pub use proxy::Proxies;
-pub use pull::pull;
+pub use pull::{pull, pull_manifests};
 pub use push::push;
 pub use watch::SharedWatcher;

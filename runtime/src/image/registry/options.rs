@@ -1,6 +1,6 @@
 //! What whoever pulls or pushes may say about registries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -113,6 +113,8 @@ pub struct PullOptions {
     pub registry: RegistryOptions,
     /// For which machine; `None` is this one.
     pub platform: Option<Platform>,
+    /// The architectures whose manifests are fetched too. `None` means all that agents run on.
+    pub architectures: Option<BTreeSet<String>>,
     /// Pull this image and no other.
     pub pinned: Option<PinnedImage>,
     /// On whose behalf.
@@ -128,6 +130,7 @@ impl Default for PullOptions {
         Self {
             registry: RegistryOptions::default(),
             platform: None,
+            architectures: None,
             pinned: None,
             origin: Origin::Asked,
             sets_tag: true,

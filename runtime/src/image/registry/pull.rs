@@ -21,8 +21,8 @@ use super::session::{Session, Wish};
 use super::watch::{SharedWatcher, Watch};
 use super::{PullOptions, RegistryError};
 use crate::image::{
-    Descriptor, Digest, ImageError, ImageInfo, Images, Origin, Platform, Progress, Reference,
-    Stage, Staged,
+    Descriptor, Digest, ImageError, ImageInfo, ImageSource, Images, Origin, Platform, Progress,
+    Reference, Stage, Staged,
 };
 use crate::unpack::Bounds;
 
@@ -43,13 +43,7 @@ pub async fn pull(
 ) -> Result<ImageInfo, ImageError> {
     let watch = Watch::new(watcher);
     let work = async {
-        let lines = Arc::new(Lines::new(&options.registry));
-        let sources = sources(&lines, reference, options)?;
-        let here = options.platform.clone().unwrap_or_else(Platform::here);
-        let lookup = Lookup { reference, platform: &here, pinned: options.pinned, images };
-        let looking = look_up(&sources, &lookup);
-        let (from, found) = watch.unless_off(looking).await??;
-        let sources = sources.into_iter().skip(from).collect();
+        let (sources, found) = watch.unless_off(find(images, reference, options)).await??;
         let staged = layers(images, sources, &found, &options.bounds, &watch).await?;
         if !watch.go_on() {
             return Err(ImageError::CalledOff);
@@ -69,6 +63,45 @@ pub async fn pull(
         .await
     };
     watch.over(work).await
+}
+
+/// Fetches an image's manifests without its layers, and stores them if the image is here. Returns
+/// `None` if the registry no longer has the pinned index.
+///
+/// # Errors
+///
+/// If no registry serves the image.
+pub async fn pull_manifests(
+    images: &Images,
+    reference: &Reference,
+    options: &PullOptions,
+) -> Result<Option<ImageSource>, ImageError> {
+    let (_, found) = find(images, reference, options).await?;
+    let (images, id) = (images.clone(), found.manifest.config.digest);
+    let Some(documents) = found.source else { return Ok(None) };
+    blocking(move || {
+        let source = documents.verify(&id);
+        if images.get(&id).is_some() {
+            images.add_sources(&id, vec![documents]);
+        }
+        Ok(source)
+    })
+    .await
+}
+
+/// Looks the image up. The returned sources start with the one that has it.
+async fn find(
+    images: &Images,
+    reference: &Reference,
+    options: &PullOptions,
+) -> Result<(Vec<Arc<Session>>, Found), ImageError> {
+    let lines = Arc::new(Lines::new(&options.registry));
+    let sources = sources(&lines, reference, options)?;
+    let here = options.platform.clone().unwrap_or_else(Platform::here);
+    let (architectures, pinned) = (options.architectures.as_ref(), options.pinned);
+    let lookup = Lookup { reference, platform: &here, architectures, pinned, images };
+    let (from, found) = look_up(&sources, &lookup).await?;
+    Ok((sources.into_iter().skip(from).collect(), found))
 }
 
 /// The mirrors of the reference's host, in their order, and the host itself.

@@ -15,7 +15,7 @@ use gossip_core::container::{ImagePins, Pull, architecture_of, local_architectur
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{JobSpec, Program};
 use runtime::image::{
-    Digest, ImageConfig, ImageError, ImageInfo, Origin, Reference, RegistryError,
+    Digest, ImageConfig, ImageError, ImageInfo, ImageSource, Origin, Reference, RegistryError,
 };
 use starling_api::image_types::{Documents, ImageItem};
 use starling_api::text::chain;
@@ -59,6 +59,8 @@ pub(super) struct Pinned {
     layers: BTreeMap<ContentHash, u64>,
     /// The image for each architecture.
     pins: Option<ImagePins>,
+    /// The registry index or manifest that the pins come from.
+    source: Option<ImageSource>,
     /// Something that whoever asked should know.
     pub(super) notice: Option<String>,
     /// That other members have another image under the name.
@@ -95,7 +97,13 @@ impl Pinned {
             self.pins = Some(pins);
         }
         if let Some(pins) = &self.pins {
-            self.notice = targets.warning(text, pins);
+            self.notice = targets.warning(text, pins).or_else(|| {
+                let missing = targets.unpinned(self.source.as_ref()?, pins)?;
+                Some(format!(
+                    "{text} is not pinned for linux/{missing}, because that manifest was not \
+                     fetched; pull the image and deploy again"
+                ))
+            });
             let preferred = pins.native(targets.requested().unwrap_or(local_architecture()));
             if let Some((_, pin)) = preferred.filter(|(_, pin)| pin.id != hash(self.id)) {
                 // The other image's size remains as an estimate.
@@ -200,7 +208,7 @@ async fn find(
     }
 }
 
-/// What a name of a job stands for without asking a registry, if that is enough for it.
+/// What a name of a job stands for without pulling the image, if that is enough for it.
 pub(super) async fn known(
     manager: &ImageManager,
     text: &str,
@@ -216,6 +224,12 @@ pub(super) async fn known(
     };
     if pinned.pins.as_ref().is_some_and(|it| it.digest.is_none() && !targets.are_covered_by(it)) {
         pinned = resolve(manager, text, Others::Awaited).await?.unwrap_or(pinned);
+    }
+    if pull != Pull::Never
+        && let (Some(source), Some(pins)) = (&pinned.source, &mut pinned.pins)
+        && targets.unpinned(source, pins).is_some()
+    {
+        platforms::complete(manager, pinned.id, source, pins).await;
     }
     match pinned.for_job(text, targets) {
         Ok(pinned) => Ok(Ok(pinned)),
@@ -311,6 +325,7 @@ pub(super) fn pinned(info: &ImageInfo, name: Option<&Reference>) -> Pinned {
         bytes,
         layers,
         pins: platforms::pins_of(info, name),
+        source: name.and_then(|name| info.source(name)).cloned(),
         notice: None,
         differs: None,
     }

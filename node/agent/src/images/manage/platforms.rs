@@ -4,15 +4,19 @@
 //! archives have no index, and belong together if members hold them under the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use gossip_core::container::{ImagePin, ImagePins, architecture_of, local_architecture};
 use gossip_core::id::ContentHash;
-use runtime::image::{Digest, ImageInfo, Platform, Reference};
+use runtime::image::{Digest, ImageInfo, ImageSource, PinnedImage, Platform, Reference};
 use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::ImageManager;
-use crate::images::sources::{PullRequest, Tagging};
+use crate::images::sources::{PullRequest, Tagging, pull_manifests};
+
+/// How long a submission waits for the manifest of a new member's architecture.
+const MANIFESTS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Where a job may run.
 #[derive(Clone, Debug)]
@@ -50,6 +54,15 @@ impl Targets {
             Some(requested) => pins.images.contains_key(requested),
             None => self.members.iter().all(|it| pins.native(it).is_some()),
         }
+    }
+
+    /// A member's architecture that the index has an image for, but that is not pinned.
+    pub(super) fn unpinned(&self, source: &ImageSource, pins: &ImagePins) -> Option<&'static str> {
+        self.members.iter().copied().find(|member| {
+            self.requested().is_none_or(|requested| requested == *member)
+                && source.available.contains(*member)
+                && !pins.images.contains_key(*member)
+        })
     }
 
     /// A warning if no member runs any of the images without an emulator.
@@ -99,16 +112,37 @@ pub(super) fn pins_of(info: &ImageInfo, name: Option<&Reference>) -> Option<Imag
     if architectures.is_empty() {
         architectures.push(architecture_of(&info.platform)?);
     }
-    let siblings = source.into_iter().flat_map(|source| &source.siblings);
-    let mut images: BTreeMap<_, _> = siblings
-        .filter_map(|(architecture, it)| {
-            let pin = ImagePin { id: hash(it.id), manifest: Some(hash(it.manifest)) };
-            Some((architecture_of(architecture)?.to_owned(), pin))
-        })
-        .collect();
+    let mut images = source.map(sibling_pins).unwrap_or_default();
     let manifest = source.map(|source| source.manifest).or(info.manifest).map(hash);
     for architecture in architectures {
         images.insert(architecture.to_owned(), ImagePin { id: hash(info.id), manifest });
     }
     Some(ImagePins { digest: source.map(|source| hash(source.digest)), images })
+}
+
+fn sibling_pins(source: &ImageSource) -> BTreeMap<String, ImagePin> {
+    let pins = source.siblings.iter().filter_map(|(architecture, sibling)| {
+        let pin = ImagePin { id: hash(sibling.id), manifest: Some(hash(sibling.manifest)) };
+        Some((architecture_of(architecture)?.to_owned(), pin))
+    });
+    pins.collect()
+}
+
+/// Adds the pins for members that joined after the image `id` was pulled. They come from the same
+/// index, even if the tag has moved.
+pub(super) async fn complete(
+    manager: &ImageManager,
+    id: Digest,
+    source: &ImageSource,
+    pins: &mut ImagePins,
+) {
+    let Some(architecture) = source.architectures.first() else { return };
+    let pinned = PinnedImage { id, digest: Some(source.digest), manifest: Some(source.manifest) };
+    let fetching = pull_manifests(manager, &source.name, architecture, pinned);
+    match tokio::time::timeout(MANIFESTS_WITHIN, fetching).await {
+        Ok(Ok(Some(fetched))) if fetched.digest == source.digest => {
+            pins.images.extend(sibling_pins(&fetched))
+        }
+        outcome => tracing::warn!(image = %source.name, ?outcome, "cannot fetch the pinned index"),
+    }
 }

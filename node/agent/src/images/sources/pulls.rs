@@ -9,13 +9,14 @@
 //!
 //! Must never: go on for nobody. It runs only while it is waited for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use gossip_core::container::architecture_of;
 use runtime::image::{
-    self, ImageError, ImageInfo, Origin, PinnedImage, Platform, PullOptions, Reference,
+    self, ImageError, ImageInfo, ImageSource, Origin, PinnedImage, Platform, PullOptions, Reference,
 };
 
 use crate::images::{Giver, ImageManager, Meter, WeakMeter};
@@ -96,6 +97,7 @@ async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pull
     let sets_tag = tagging != Tagging::Untagged;
     let registry = super::options(&manager).await?;
     let mut options = PullOptions { registry, origin, pinned, sets_tag, ..Default::default() };
+    options.architectures = member_architectures(&manager).await;
     meter.from(Giver::Host(name.host().to_owned()));
     let watcher = Arc::new(move |progress| {
         meter.tell(progress);
@@ -112,6 +114,32 @@ async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pull
     };
     manager.supply.touch();
     Ok(pulled?)
+}
+
+/// Fetches the members' manifests from the index of an image that is pinned for `architecture`.
+pub(crate) async fn pull_manifests(
+    manager: &ImageManager,
+    name: &Reference,
+    architecture: &str,
+    pinned: PinnedImage,
+) -> Result<Option<ImageSource>, ImageError> {
+    let options = PullOptions {
+        registry: super::options(manager).await?,
+        architectures: member_architectures(manager).await,
+        platform: parse_platform(architecture),
+        pinned: Some(pinned),
+        ..Default::default()
+    };
+    image::pull_manifests(manager.agent.runtime.images(), name, &options).await
+}
+
+/// `None` if a member has not reported its platform, for example because it is unreachable.
+async fn member_architectures(manager: &ImageManager) -> Option<BTreeSet<String>> {
+    let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await.ok()?;
+    nodes
+        .into_iter()
+        .map(|node| architecture_of(&node.details?.platform?).map(str::to_owned))
+        .collect()
 }
 
 /// Without a variant this is the baseline, which every node of the architecture can run.
