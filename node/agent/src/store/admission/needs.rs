@@ -338,13 +338,13 @@ impl Needs<'_> {
             provided,
             live_paths,
             tmpfs_volumes,
+            cap_add,
             // `needs_trust` covers this.
             trust: _,
             // Its ports are in `ports` by the time of the commit.
             publish_all: _,
             // These apply within its own user namespace.
             user: _,
-            cap_add: _,
             cap_drop: _,
             sysctls: _,
             group_add: _,
@@ -363,6 +363,13 @@ impl Needs<'_> {
             held: _,
         } = container;
         self.all.extend(container.needs_trust().map(Need::Admin));
+        let may_remount = cap_add.iter().any(|name| {
+            matches!(name.to_ascii_uppercase().trim_start_matches("CAP_"), "ALL" | "SYS_ADMIN")
+        });
+        self.admin_if(
+            may_remount && mounts.iter().any(|mount| matches!(mount, MountSpec::Bind { .. })),
+            "it mounts a path of its host and has CAP_SYS_ADMIN",
+        );
         self.admin_if(!devices.is_empty(), "it uses a device of its host");
         self.admin_if(live_paths.is_some(), "it mounts a path of its host");
         self.admin_if(!tmpfs_volumes.is_empty(), "it keeps a volume in its host's memory");
@@ -498,6 +505,11 @@ mod tests {
             needs.container(&container, false);
             let found = needs.all.iter().any(|need| matches!(need, Need::Admin(_)));
             assert_eq!(found, needs_admin, "{source}, read-only: {read_only}");
+
+            // This capability could make the mount writable.
+            container.cap_add.insert("cap_sys_admin".to_owned());
+            needs.container(&container, false);
+            assert!(needs.all.iter().any(|need| matches!(need, Need::Admin(_))), "{source}");
         }
     }
 }
