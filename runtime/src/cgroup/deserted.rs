@@ -13,20 +13,22 @@ use rustix::fs::{FlockOperation, flock, fstat};
 use rustix::io::Errno;
 
 use super::CgroupError;
-use super::group::Group;
+use super::group::{Group, recreate_if_removed};
 use super::layout::TOP;
 use super::tree::{Branch, Tree};
 
-/// Attempts to get hold of a directory that somebody is just removing.
-const HOLD_TRIES: usize = 50;
+/// Attempts to get hold of a directory that somebody is just removing. On a busy host, that
+/// process may not be scheduled for a while.
+const HOLD_TRIES: usize = 250;
 const HOLD_PAUSE: Duration = Duration::from_millis(2);
 
 /// Makes a tree's directory if need be, and holds it, so that no other agent removes it.
 /// Second: whether it is new.
 pub(super) fn hold(above: &Group, name: &str) -> Result<(Group, bool), CgroupError> {
+    let make = || recreate_if_removed(|| above.make(name));
     let mut is_new = false;
     for _ in 0..HOLD_TRIES {
-        let (dir, made) = above.make(name)?;
+        let (dir, made) = make()?;
         is_new |= made;
         match flock(&dir, FlockOperation::NonBlockingLockShared) {
             Ok(()) if is_same(&dir, above.below(name)?.as_ref()) => return Ok((dir, is_new)),
@@ -36,7 +38,7 @@ pub(super) fn hold(above: &Group, name: &str) -> Result<(Group, bool), CgroupErr
         }
     }
     // Somebody else locks it for reasons of theirs; then it is not removed either.
-    let (dir, made) = above.make(name)?;
+    let (dir, made) = make()?;
     Ok((dir, is_new || made))
 }
 
@@ -60,6 +62,10 @@ fn remove(branch: &Branch, name: &str) -> Result<bool, CgroupError> {
     let Some(dir) = branch.above.below(name)? else { return Ok(false) };
     // Given up with the handle.
     if flock(&dir, FlockOperation::NonBlockingLockExclusive).is_err() {
+        return Ok(false);
+    }
+    // Another agent may have removed it before the lock, and its owner may hold a new one.
+    if !is_same(&dir, branch.above.below(name)?.as_ref()) {
         return Ok(false);
     }
     let mut is_empty = true;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::group::Group;
+use super::group::{Group, recreate_if_removed};
 use super::layout::TOP;
 use super::{CgroupError, Standing, Tree};
 
@@ -28,8 +28,9 @@ impl Tree {
         let unified = layout.usable().map(|v2| v2.mount.as_path());
         let named = Some(Path::new(SYSTEMD_V1)).filter(|path| path.join("tasks").exists());
         for mount in unified.into_iter().chain(named) {
-            let (top, _) = Group::open(mount)?.make(TOP)?;
-            top.make(SUPERVISORS)?.0.write("cgroup.procs", "0")?;
+            let mount = Group::open(mount)?;
+            let (supervisors, _) = recreate_if_removed(|| mount.make(TOP)?.0.make(SUPERVISORS))?;
+            supervisors.write("cgroup.procs", "0")?;
         }
         for base in layout.legacy.iter().filter_map(|v1| v1.base.as_ref()) {
             Group::open(base)?.write("cgroup.procs", "0")?;

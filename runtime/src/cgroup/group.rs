@@ -33,6 +33,9 @@ const SEARCHED: Mode =
 const DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
+/// How often a group is created again after another process has removed it.
+const RECREATIONS_MAX: usize = 50;
+
 /// A group's directory.
 #[derive(Debug)]
 pub(super) struct Group {
@@ -52,6 +55,21 @@ pub(super) fn check_name(name: &str) -> Result<(), CgroupError> {
         && !name.starts_with('.')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if sound { Ok(()) } else { Err(CgroupError::Name { given: name.to_owned() }) }
+}
+
+/// Runs `create` again if a group that it creates, or the parent of one, is removed meanwhile.
+/// Other agents remove empty groups, and a new group is empty.
+pub(super) fn recreate_if_removed<T>(
+    mut create: impl FnMut() -> Result<T, CgroupError>,
+) -> Result<T, CgroupError> {
+    for _ in 0..RECREATIONS_MAX {
+        match create() {
+            Err(CgroupError::Make { source, .. })
+                if matches!(Errno::from_io_error(&source), Some(Errno::NOENT | Errno::NODEV)) => {}
+            result => return result,
+        }
+    }
+    create()
 }
 
 impl Group {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::deserted;
-use super::group::{Group, check_name};
+use super::group::{Group, check_name, recreate_if_removed};
 use super::layout::{Controller, LEAF, Layout, Standing, TOP, Unified, Version};
 use super::{CgroupError, Slot};
 
@@ -190,16 +190,23 @@ impl Trunk {
     }
 
     fn unified(&mut self, unified: &Unified) -> Result<Branch, CgroupError> {
-        let (above, top) = match &unified.standing {
-            Standing::Delegated { base } => (Group::open(base)?, None),
+        let (dir, above, top) = match &unified.standing {
+            Standing::Delegated { base } => {
+                let above = Group::open(base)?;
+                (deserted::hold(&above, &self.name)?.0, above, None)
+            }
             _ => {
                 let mount = Group::open(&unified.mount)?;
                 self.pass_on(&mount);
-                (mount.make(TOP)?.0, Some(mount))
+                // An agent that stops may remove `TOP` until this tree is in it.
+                let (dir, above) = recreate_if_removed(|| {
+                    let (above, _) = mount.make(TOP)?;
+                    Ok((deserted::hold(&above, &self.name)?.0, above))
+                })?;
+                (dir, above, Some(mount))
             }
         };
         self.pass_on(&above);
-        let (dir, _) = deserted::hold(&above, &self.name)?;
         self.pass_on(&dir);
         let passed = dir.text("cgroup.subtree_control")?.unwrap_or_default();
         let controllers = Controller::from_unified(&passed);

@@ -1,6 +1,10 @@
 //! Trees whose runtime directory is no more.
 
+use std::sync::Barrier;
+
 use super::*;
+use crate::cgroup::deserted::hold;
+use crate::cgroup::group::recreate_if_removed;
 
 /// Where a tree is, in all hierarchies.
 fn places(tree: &Tree) -> Vec<PathBuf> {
@@ -36,5 +40,45 @@ fn a_tree_that_nobody_holds_is_removed_unless_something_is_in_it() {
             ground.tree.remove_deserted().expect("looked");
             !is_there(&used_at) && !is_there(&at)
         });
+    }
+}
+
+#[test]
+fn a_group_that_is_removed_before_it_is_opened_is_created_again() {
+    for ground in Ground::each("raced") {
+        let above = &ground.tree.0.branches[0].dir;
+        let (path, start) = (above.path().join("a"), Barrier::new(2));
+        for _ in 0..200 {
+            std::thread::scope(|scope| {
+                let owner = scope.spawn(|| {
+                    start.wait();
+                    hold(above, "a")
+                });
+                start.wait();
+                while std::fs::remove_dir(&path).is_err() && !owner.is_finished() {
+                    std::hint::spin_loop();
+                }
+                owner.join().expect("no panic").expect("a group");
+            });
+            assert!(above.remove("a").expect("removed"));
+        }
+    }
+}
+
+#[test]
+fn a_parent_that_is_removed_while_it_is_empty_is_created_again() {
+    for ground in Ground::each("parent") {
+        for branch in &ground.tree.0.branches {
+            let mut is_first = true;
+            let held = recreate_if_removed(|| {
+                let (parent, _) = branch.dir.make("top")?;
+                if std::mem::take(&mut is_first) {
+                    assert!(branch.dir.remove("top").expect("removed"));
+                }
+                hold(&parent, "a")
+            });
+            assert!(held.expect("a group").0.path().exists());
+            assert!(branch.remove("top").expect("removed"));
+        }
     }
 }
