@@ -1,6 +1,7 @@
 //! Registries that give a byte now and then: pulls from them hold nobody else up for long.
 
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use crate::support::archive::Recipe;
 use crate::support::image::{beside, text};
@@ -12,6 +13,11 @@ const LARGE: usize = 24 << 20;
 
 /// As many as a node pulls at a time.
 const TURNS: usize = 8;
+
+/// The pulls share a layer, so seven of them request it 10 s after the first. That one fails 20 s
+/// later, which is exactly how long a pull waits for a turn. This delay puts the failure early in
+/// the wait.
+const LAST_PULL_AFTER: Duration = Duration::from_secs(15);
 
 fn pull(host: &Host, name: &str) -> Child {
     let mut command = host.command(&["image", "pull", name]);
@@ -42,6 +48,7 @@ fn pulls_that_drip_give_their_turns_back_and_say_why() {
     let dripping: Vec<_> =
         (1..=TURNS).map(|turn| pull(&host, &format!("{at}/app:{turn}"))).collect();
     until_promptly("all turns are taken", || registry.shelf.drips() == TURNS);
+    std::thread::sleep(LAST_PULL_AFTER);
     // Whoever comes then waits, and is served all the same.
     let told: Told = pull(&host, &small).wait_with_output().expect("it ends").into();
     told.ok();
