@@ -71,12 +71,22 @@ def wait_for_backups(host, count):
     wait_until(f"{count} backups", lambda: len(backup_ids(host)) >= count, TIMEOUT, interval=5)
 
 
+def wait_for_same_schedule(cluster):
+    """A restarted node is ready before it has caught up. Left alone, it would repeat a backup."""
+
+    def agree():
+        return len({host.json("backup", "status")["next"] for host in cluster.hosts}) == 1
+
+    wait_until("the nodes to agree on the next backup", agree)
+
+
 def test_schedule_runs_once_and_without_any_one_node(cluster):
     n1, n2 = cluster.hosts
     with s3_repository(cluster.scratch) as repository:
         configure(n1, repository, "--keep-last=10", schedule=EVERY_MINUTE)
         wait_for_backups(n1, 1)
         for lost, survivor in ((n1, n2), (n2, n1)):
+            wait_for_same_schedule(cluster)
             cut_power(lost)
             wait_for_backups(survivor, len(backup_ids(survivor)) + 1)
             cluster.recover()
