@@ -228,6 +228,20 @@ def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
         service.expect_on(roles.replica)
 
 
+def test_primary_too_full_to_accept_a_task_hands_over(cluster):
+    """The volume's other task keeps running, so no task fails on the primary."""
+    roles, service = Volume(cluster).create(cluster.first), Service()
+    primary = roles.primary
+    start_service(cluster, "other", "-v", "data:/data")
+    expect_running(cluster, "other", primary)
+    with disk_filled(primary, free=12 * MIB):
+        wait_until("a refusal", lambda: primary.read(f"nodes/{primary.name}").get("declines"))
+        flags = ["-d", "--name", service.name, "--replicas=1", "-v", "data:/data"]
+        # It may report that no node accepts the task.
+        roles.replica.cli(*RUN, *flags, BUSYBOX, *daemon(), check=False)
+        service.expect_on(roles.replica)
+
+
 def test_primary_without_capacity_hands_over(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first, QUICK_REBUILD)

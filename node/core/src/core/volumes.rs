@@ -13,6 +13,7 @@ use gossip_core::volume::Copies;
 
 use super::Core;
 use crate::effect::Now;
+use crate::policy::job_status;
 use crate::policy::volumes::copies::Volume;
 use crate::policy::volumes::records::{self, TaskEvent, VolumeChange};
 use crate::policy::volumes::{has_volumes, mirrors, moves, recovery};
@@ -54,6 +55,14 @@ impl Core {
         failing: &BTreeSet<NodeId>,
     ) -> Option<mirrors::MirrorPlacement> {
         mirrors::placement(self.view(), mirror, failing)
+    }
+
+    /// Whether a task that mounts this replicated volume is waiting for a node.
+    pub fn mirror_has_unplaced_task(&self, mirror: &Mirror) -> bool {
+        mirrors::users(&self.cluster, mirror)
+            // A global service always lacks its replicas on the other nodes.
+            .filter(|(_, spec, _)| !spec.global)
+            .any(|(job, _, group)| job_status::lacks_copies(self.view(), &job, &group.name))
     }
 
     /// Why the jobs of a replicated volume could not run on a node.

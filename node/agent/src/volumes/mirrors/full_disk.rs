@@ -11,7 +11,7 @@ pub(super) enum TaskHealth {
     Running,
     /// It is not running, or is in a crash loop.
     Failing,
-    /// Its last start failed before its program ran.
+    /// Its last start failed before its program ran, or the node does not accept it.
     CannotStart,
 }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use gossip_core::condition::NodeCondition;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::moment::WallTime;
@@ -41,6 +42,8 @@ pub(super) struct Facts {
     /// Whether a task is using it that would not start again.
     has_last_run: bool,
     health: Vec<TaskHealth>,
+    /// Whether a task needs it that this node does not accept, because its disk is full.
+    refuses_task: bool,
     /// The other nodes that last reported a working copy.
     replicas: BTreeSet<NodeId>,
     /// Each member's name and port.
@@ -71,6 +74,10 @@ impl Facts {
             let copy = card.volumes.get(&key).filter(|_| **node != core.me());
             copy.is_some_and(|copy| copy.error.is_none() || core.is_lost(node))
         });
+        let is_full =
+            core.node_conditions(&core.me()).any(|condition| condition == NodeCondition::DiskFull);
+        let refuses_task = is_named && is_full && core.mirror_has_unplaced_task(mirror);
+        let health = users.clone().map(|own| TaskHealth::of(&own.claim, now));
         Self {
             replicas: replicas.map(|(node, _)| *node).collect(),
             mirror: mirror.clone(),
@@ -79,7 +86,8 @@ impl Facts {
             has_last_run: users.clone().any(|own| {
                 core.state().spec(&own.claim.generation.spec).is_some_and(|spec| spec.runs_once())
             }),
-            health: users.clone().map(|own| TaskHealth::of(&own.claim, now)).collect(),
+            health: health.chain(refuses_task.then_some(TaskHealth::CannotStart)).collect(),
+            refuses_task,
             users: users.map(|own| own.id.clone()).collect(),
             nodes: core
                 .state()
@@ -261,7 +269,11 @@ impl Local {
             Some(node) if node != me => Role::Replica,
             Some(_) => successor.map_or(Role::Primary, |_| Role::HandingOver),
         };
-        let usage = Usage::of(Space::under(agent.runtime.directory()));
+        // A node refuses tasks until its free space is well above the limit again.
+        let usage = match facts.refuses_task {
+            true => Usage::Full,
+            false => Usage::of(Space::under(agent.runtime.directory())),
+        };
         let is_too_full = self.full_disk.blocks_tasks(role, usage, &facts.health);
         let is_working = self.failure.is_none() && !is_too_full;
         let current = report.in_sync.intersection(&report.connected).count();
