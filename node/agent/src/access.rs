@@ -8,7 +8,7 @@ use starling_api::types::Complaint;
 use crate::error::{ErrorKind, ServiceError};
 
 /// The authenticated caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Principal {
     /// Stored as the owner of the jobs that it submits.
     pub(crate) name: String,
@@ -17,6 +17,7 @@ pub struct Principal {
     /// Set for a user of this host who asks directly, and so may be granted its paths.
     pub(crate) host_user: Option<u32>,
     /// Set for a pod that calls the Kubernetes API.
+    #[serde(skip)]
     pub(crate) account: Option<Box<Account>>,
 }
 

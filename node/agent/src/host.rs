@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub mod clock;
+pub mod dockerd;
 pub(crate) mod grants;
 pub mod launch;
 pub mod systemd;

@@ -2,15 +2,19 @@
 
 mod actions;
 mod compose_text;
+pub(crate) mod conversion;
 mod definitions;
 pub(crate) mod duplicates;
 mod home;
+pub(crate) mod impact;
 mod inventory;
 mod parser;
 mod preflight;
 mod prerequisites;
 mod progress;
 mod replace;
+pub(crate) mod storage;
+mod transfer;
 mod up;
 
 use std::collections::BTreeSet;
@@ -30,6 +34,7 @@ use starling_api::types::{Accepted, Change, Submission};
 use starling_core::Core;
 use starling_core::effect::Ack;
 use starling_core::view::JobState;
+use starling_core::view::impact::Planned;
 
 use self::compose_text::ComposeText;
 use self::inventory::{Member, ProjectName};
@@ -62,6 +67,8 @@ pub(crate) struct Projects {
     parser: Parser,
     /// Held while a project's home is recorded.
     recording: std::sync::Arc<tokio::sync::Mutex<()>>,
+    /// Held while data is copied into a project volume, or out of one.
+    converting: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Projects {
@@ -85,6 +92,7 @@ impl Projects {
             containers: containers.clone(),
             parser: Parser::default(),
             recording: std::sync::Arc::default(),
+            converting: std::sync::Arc::default(),
         }
     }
 
@@ -107,6 +115,18 @@ impl Projects {
             );
         }
         items.retain(|project| !project.states.is_empty());
+        if !items.is_empty() {
+            let impact = self
+                .agent
+                .store
+                .look(|core, _| impact::of_jobs(core, None, &Planned::default()))
+                .await?;
+            for item in &mut items {
+                item.verdict =
+                    ProjectName { namespace: item.namespace.clone(), name: item.name.clone() }
+                        .verdict(&impact);
+            }
+        }
         Ok(ProjectList { items })
     }
 
@@ -128,6 +148,7 @@ impl Projects {
                     jobs: members.iter().filter_map(Member::view).collect(),
                     volumes,
                     paths: project.paths(reader),
+                    layout: project.layout(reader),
                 }
             })
             .await?)
@@ -171,11 +192,22 @@ impl Projects {
     ) -> Result<ApplyReport, ServiceError> {
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
         if let Some(objects) = self.manifests(&mut request).await? {
-            return self.kubernetes.apply_manifests(principal, objects, true).await;
+            return self.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
         let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
+        self.add_volumes(&mut request).await?;
+        let replicated = request
+            .prerequisites
+            .volumes
+            .iter()
+            .filter(|volume| volume.replication.is_some_and(|wanted| wanted.copies > Some(1)));
+        let mut planned = Planned {
+            specs: Vec::new(),
+            replicated: replicated.map(|volume| volume.name.clone()).collect(),
+        };
         for (mut step, _) in self.steps(principal, request, true).await? {
+            planned.specs.push(step.spec.clone());
             if let Some(proposal) = step.proposal() {
                 match predict(&self.jobs, proposal, &mut reserved).await {
                     Ok(forecast) => step.report.forecast = Some(forecast),
@@ -186,7 +218,7 @@ impl Projects {
             }
             items.push(step.report);
         }
-        Ok(ApplyReport { items, warnings })
+        Ok(ApplyReport { items, warnings, verdict: self.verdict(planned, BTreeSet::new()).await? })
     }
 
     /// Reports which jobs `apply` would write, so that a client can pull their images first.
@@ -196,7 +228,7 @@ impl Projects {
         mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         if let Some(objects) = self.manifests(&mut request).await? {
-            return self.kubernetes.apply_manifests(principal, objects, true).await;
+            return self.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
         let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
@@ -204,6 +236,7 @@ impl Projects {
         Ok(ApplyReport {
             items: steps.into_iter().map(|(step, _)| step.report).collect(),
             warnings,
+            verdict: None,
         })
     }
 
@@ -215,12 +248,30 @@ impl Projects {
         &self,
         principal: &Principal,
         ack: Ack,
+        request: ApplyRequest,
+        translate: Translate,
+    ) -> Result<ApplyReport, ServiceError> {
+        let mut report = Box::pin(self.write_all(principal, ack, request, translate)).await?;
+        let jobs = Vec::from_iter(report.items.iter().filter_map(|item| item.job));
+        let names = move |core: &Core, _| {
+            jobs.iter().filter_map(|job| Some(core.state().spec_of(job)?.1.reference())).collect()
+        };
+        report.verdict = report
+            .verdict
+            .or(self.verdict(Planned::default(), self.agent.store.look(names).await?).await?);
+        Ok(report)
+    }
+
+    async fn write_all(
+        &self,
+        principal: &Principal,
+        ack: Ack,
         mut request: ApplyRequest,
         translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
         if let Some(objects) = self.manifests(&mut request).await? {
             // `kube-node` sends the pods of another control plane this way.
-            return self.kubernetes.apply_manifests(&principal.relayed(), objects, false).await;
+            return self.apply_manifests(&principal.relayed(), objects, false).await;
         }
         let mut report = ApplyReport::default();
         if let Some(compose) = ComposeText::take(self, principal, &mut request).await? {
@@ -233,11 +284,7 @@ impl Projects {
         if let Some(needs) = request.profiles.take() {
             self.record_profiles(principal, needs).await?;
         }
-        if let Some(text) = request.file.clone() {
-            let jobs = self.jobs_of(request.clone()).await?;
-            let volumes = move || file::volumes(&text, &jobs).map_err(ServiceError::invalid);
-            request.prerequisites.volumes.extend(self.parser.run(volumes).await?);
-        }
+        self.add_volumes(&mut request).await?;
         if !request.prerequisites.is_empty() {
             let has_jobs =
                 !request.specs.is_empty() || !request.jobs.is_empty() || request.file.is_some();
@@ -382,6 +429,26 @@ impl Projects {
             steps.push((decide(spec, known.as_ref()), running));
         }
         Ok(steps)
+    }
+
+    async fn apply_manifests(
+        &self,
+        principal: &Principal,
+        objects: Vec<serde_json::Value>,
+        dry_run: bool,
+    ) -> Result<ApplyReport, ServiceError> {
+        let (report, planned) =
+            self.kubernetes.apply_manifests(principal, objects, dry_run).await?;
+        Ok(ApplyReport { verdict: self.verdict(planned, BTreeSet::new()).await?, ..report })
+    }
+
+    /// Adds the volumes that the request's job file declares.
+    async fn add_volumes(&self, request: &mut ApplyRequest) -> Result<(), ServiceError> {
+        let Some(text) = request.file.clone() else { return Ok(()) };
+        let jobs = self.jobs_of(request.clone()).await?;
+        let volumes = move || file::volumes(&text, &jobs).map_err(ServiceError::invalid);
+        request.prerequisites.volumes.extend(self.parser.run(volumes).await?);
+        Ok(())
     }
 
     async fn jobs_of(&self, request: ApplyRequest) -> Result<Vec<Job>, ServiceError> {

@@ -7,6 +7,7 @@ pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
 pub(crate) mod pod;
+mod project;
 pub(crate) mod provided;
 pub(crate) mod remains;
 pub(crate) mod sandbox;

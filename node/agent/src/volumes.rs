@@ -7,6 +7,7 @@
 mod commands;
 pub(crate) mod directories;
 pub(crate) mod fill;
+mod growth;
 mod holder;
 mod housekeeping;
 mod identity;
@@ -14,6 +15,7 @@ mod lookup;
 pub(crate) mod mirrors;
 pub(crate) mod problems;
 pub(crate) mod removal;
+pub(crate) mod subtrees;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ pub(crate) struct VolumeManager {
     images: ImageManager,
     busy_copies: BusyCopies,
     mirrors: Arc<mirrors::Mirrors>,
+    subtree_locks: BusyCopies,
 }
 
 /// A namespace and a name.
@@ -53,6 +56,7 @@ impl VolumeManager {
             agent: agent.clone(),
             images: images.clone(),
             busy_copies: BusyCopies::default(),
+            subtree_locks: BusyCopies::default(),
             mirrors: mirrors::Mirrors::new(agent).into(),
         }
     }
@@ -69,6 +73,10 @@ pub(crate) fn start(manager: &VolumeManager) {
     manager.agent.tasks.spawn(directories::run(manager.clone()));
     manager.agent.tasks.spawn(housekeeping::run(manager.clone()));
     manager.agent.tasks.spawn(transfer::run(manager.clone()));
+    manager
+        .agent
+        .tasks
+        .spawn(manager.agent.stop.clone().run_until_cancelled_owned(growth::run(manager.clone())));
     manager
         .agent
         .tasks

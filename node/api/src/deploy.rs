@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::container::MountSpec;
+use gossip_core::container::{MountSpec, ProjectVolume};
 use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, JobSpec, Program, UpdateSpec};
@@ -156,6 +156,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     // Nor did released agents record `replacement` for a batch job.
     spec.heal = spec.heal.filter(|_| spec.kind == JobKind::Service || spec.schedule.is_some());
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());
+    let has_copies = spec.wants_failover();
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         (task.attached, task.has_image_volumes) = (false, false);
         if let Program::Container(it) = &mut task.run
@@ -165,6 +166,18 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
         }
         if let Program::Container(it) = &mut task.run {
             it.shipped_mut().filter(|_| dry_run).for_each(|it| (it.id, it.bytes) = (None, None));
+            // The agent puts anonymous volumes into the project volume.
+            if has_copies && dry_run {
+                let paths = it.project_volume.iter_mut().flat_map(|volume| {
+                    volume
+                        .paths
+                        .extract_if(.., |_, path| path.starts_with(ProjectVolume::ANONYMOUS))
+                });
+                let added = BTreeMap::from_iter(paths);
+                it.mounts
+                    .retain(|mount| !mount.is_anonymous() && !added.contains_key(mount.target()));
+                it.project_volume.take_if(|volume| volume.paths.is_empty());
+            }
         }
         let is_shipped = matches!(task.run, Program::Process { .. });
         if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
@@ -211,6 +224,9 @@ pub struct ApplyReport {
     /// What the file asks for that has no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Whether the jobs survive the loss of a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<crate::impact::Verdict>,
 }
 
 /// What was done with one job, or would be.

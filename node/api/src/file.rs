@@ -7,6 +7,7 @@ pub mod order;
 pub mod project;
 pub mod resources;
 pub mod schema;
+pub mod storage;
 pub mod volume_options;
 
 use std::collections::BTreeSet;

@@ -11,6 +11,7 @@ pub mod forecast;
 pub mod frameworks;
 
 pub mod image_types;
+pub mod impact;
 pub mod job;
 pub mod member_types;
 pub mod network;

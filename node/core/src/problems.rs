@@ -109,6 +109,7 @@ codes! {
     DiskFailing "disk_failing" Warning 0,
     VolumeDegraded "volume_degraded" Warning 15,
     VolumeFilling "volume_filling" Warning 0,
+    NoFailover "no_failover" Warning 30,
     BackupFailed "backup_failed" Warning 0,
     BackupLate "backup_late" Warning 0,
     BackupForked "backup_forked" Warning 0,

@@ -4,6 +4,7 @@
 //! agent wrote. A view never guesses: what was not heard is said to be so.
 
 mod forecast;
+pub mod impact;
 mod job_problems;
 pub mod mirror_views;
 mod nodes;

@@ -2,7 +2,9 @@
 
 mod deployment;
 mod down;
+mod edits;
 mod images;
+mod import;
 mod lifecycle;
 mod listing;
 mod local;
@@ -60,6 +62,8 @@ struct ProjectArgs {
 enum ComposeCommand {
     /// Build what is missing, and start or update the services
     Up(up::UpArgs),
+    /// Take the project over from this host's Docker, with its images and volumes
+    Import(import::ImportArgs),
     /// Remove the services, networks, secrets and configs; volumes stay
     Down(down::DownArgs),
     #[command(flatten)]
@@ -146,6 +150,7 @@ pub(crate) async fn run(
     let named = match &command {
         ComposeCommand::Ls(args) => return listing::ls(args, client, out).await.map(|()| 0),
         ComposeCommand::Up(args) => Some(&args.services[..]),
+        ComposeCommand::Import(_) => Some(&[][..]),
         ComposeCommand::Build(args) => Some(&args.services[..]),
         ComposeCommand::Pull(args) => Some(&args.services[..]),
         ComposeCommand::Run(args) => Some(std::slice::from_ref(&args.service)),
@@ -159,6 +164,9 @@ pub(crate) async fn run(
     };
     match command {
         ComposeCommand::Up(args) => up::up(args, deployment, client, out).await,
+        ComposeCommand::Import(args) => {
+            Box::pin(import::import(args, deployment, client, out)).await
+        }
         ComposeCommand::Down(args) => down::down(args, &deployment, client, out).await,
         ComposeCommand::Lifecycle(command) => {
             lifecycle::run(command, &deployment, client, out).await

@@ -262,7 +262,7 @@ fn check_mount(field: &str, mount: &Mount, targets: &mut Targets) -> Checked {
             check_target(&format!("{field}.target"), target, targets)
         }
         Mount::Volume { name, target, .. } => {
-            if !is_volume_name(name) && !crate::volume::is_mirror_name(name) {
+            if !crate::volume::is_mountable(name) {
                 let wanted = "1 to 100 of A-Z a-z 0-9 . _ - with no leading dot";
                 let problem = Problem::Text { given: name.clone(), wanted };
                 return flawed(format!("{field}.name"), problem);

@@ -321,7 +321,7 @@ impl Outside<'_> {
     fn open_volume(&self, name: &str) -> Result<OwnedFd, Failure> {
         let none = || Failure::because("this runtime keeps no volumes");
         let volumes = self.order.volumes.ok_or_else(none)?;
-        Ok(below(volumes, name, OFlags::PATH | OFlags::DIRECTORY)?)
+        Ok(crate::volume::subtree::open_at(volumes, name, OFlags::PATH)?)
     }
 
     fn show_owners(&self, tree: usize, owners: Owners, child: &Child<'_>) -> Result<(), Failure> {

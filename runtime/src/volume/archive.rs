@@ -100,7 +100,7 @@ impl<W: Write> Archiver<W> {
     }
 }
 
-fn empty_header(kind: EntryType) -> Header {
+pub(super) fn empty_header(kind: EntryType) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(0);
@@ -132,7 +132,7 @@ fn header(
 }
 
 /// Fails if the file ends before the size in its header.
-struct Exact(io::Take<std::fs::File>);
+pub(super) struct Exact(pub(super) io::Take<std::fs::File>);
 
 impl Read for Exact {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -7,13 +7,27 @@
 mod archive;
 mod baseline;
 mod chunks;
+pub mod edits;
 mod frames;
 pub mod ownership;
 mod receive;
 mod send;
 mod snapshot;
 mod store;
+pub mod subtree;
 mod users;
+
+/// Whether it names a volume, or a path inside one.
+pub(crate) fn is_mountable(name: &str) -> bool {
+    let depth = if name.starts_with(".mirror-") { 1 } else { 0 };
+    let (volume, inside) =
+        name.split_at(name.match_indices('/').nth(depth).map_or(name.len(), |(at, _)| at));
+    (crate::plan::is_volume_name(volume) || is_mirror_name(volume))
+        && inside
+            .split('/')
+            .skip(1)
+            .all(|name| !["", ".", ".."].contains(&name) && !name.contains('\0'))
+}
 /// Whether it names the files of a replicated volume, which exist only while that is mounted.
 pub(crate) fn is_mirror_name(name: &str) -> bool {
     name.strip_prefix(".mirror-")

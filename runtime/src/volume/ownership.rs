@@ -46,7 +46,7 @@ fn walk(
 }
 
 /// `fchmod` refuses a path descriptor.
-fn set_mode(file: &OwnedFd, mode: u32) -> io::Result<()> {
+pub(super) fn set_mode(file: &OwnedFd, mode: u32) -> io::Result<()> {
     Ok(rustix::fs::chmod(
         format!("/proc/self/fd/{}", file.as_raw_fd()),
         Mode::from_raw_mode(mode & 0o7777),

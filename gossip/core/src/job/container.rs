@@ -7,6 +7,7 @@
 mod error;
 mod mount;
 mod networking;
+mod project_volume;
 mod provided;
 mod root;
 mod share;
@@ -22,10 +23,11 @@ use crate::job::object_ref::check_object_name;
 
 pub use error::BadContainer;
 use error::{absolute, plain};
-pub use mount::{DeviceSpec, MountOptions, MountSpec, normalize_path};
+pub use mount::{DeviceSpec, MountOptions, MountSpec, TIME_ZONE_FILES, normalize_path};
 pub use networking::{
     DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,
 };
+pub use project_volume::ProjectVolume;
 pub use provided::{ApiAccess, LivePaths, Provided, ProvidedMount, ReplicaField, SHIPPED_NAME};
 pub use root::{
     ImagePin, ImagePins, ImageSpec, Pull, RootSpec, architecture_of, local_architecture,
@@ -129,6 +131,8 @@ pub struct ContainerSpec {
     /// Names for tmpfs mounts, by target. The containers of a node and namespace share one by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tmpfs_volumes: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project_volume: Option<Box<ProjectVolume>>,
 }
 
 /// Which network a container has.
@@ -195,6 +199,7 @@ impl ContainerSpec {
             held: false,
             live_paths: None,
             tmpfs_volumes: BTreeMap::new(),
+            project_volume: None,
         }
     }
 
@@ -242,6 +247,7 @@ impl ContainerSpec {
             return Err(BadContainer::Unreachable);
         }
         self.check_provided()?;
+        self.project_volume.iter().try_for_each(|volume| volume.check())?;
         if let Some(name) =
             self.tmpfs_volumes.values().find(|name| check_object_name(name).is_err())
         {

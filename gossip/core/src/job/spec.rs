@@ -42,7 +42,7 @@ pub use group::{GroupSpec, NEIGHBOURS_MAX};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use marathon::{AppPort, Backoff, HostPort, MarathonTask};
 pub use program::Program;
-pub use project::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
+pub use project::{FAILOVER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 pub use sidecar::{MAIN, SIDECARS_MAX, is_sidecar_name};
 pub use task::{LogSpec, STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;

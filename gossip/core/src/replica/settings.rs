@@ -22,11 +22,19 @@ pub struct ClusterSettings {
     pub flap_delay_s: u32,
     /// Whether the effects of a node's failure are part of its alert.
     pub group_alerts: bool,
+    /// The number of copies for new Compose projects.
+    pub compose_copies: u8,
 }
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { lost_after_s: 5, isolation_delay_s: 60, flap_delay_s: 30, group_alerts: true }
+        Self {
+            lost_after_s: 5,
+            isolation_delay_s: 60,
+            flap_delay_s: 30,
+            group_alerts: true,
+            compose_copies: 1,
+        }
     }
 }
 

@@ -65,7 +65,7 @@ fn is_system(path: &str) -> bool {
 }
 
 /// Whether a task misses nothing if it gets this path of another host.
-pub(super) fn is_replaceable(path: &str, is_written: bool) -> bool {
+pub(crate) fn is_replaceable(path: &str, is_written: bool) -> bool {
     let is_provided = path == "/tmp" || PROVIDED.iter().any(|own| Path::new(path).starts_with(own));
     is_provided || (!is_written && is_system(path))
 }

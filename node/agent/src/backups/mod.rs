@@ -11,7 +11,7 @@ mod capture;
 mod catalog;
 mod drill;
 mod history;
-mod inventory;
+pub(crate) mod inventory;
 mod manifest;
 mod moves;
 mod node_map;

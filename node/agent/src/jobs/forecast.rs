@@ -235,7 +235,7 @@ pub(crate) async fn local(
 }
 
 /// Marks the volumes of the images that a member already has. Asks no registry.
-async fn with_image_volumes(manager: &JobManager, mut spec: JobSpec) -> JobSpec {
+pub(crate) async fn with_image_volumes(manager: &JobManager, mut spec: JobSpec) -> JobSpec {
     use crate::images::manage;
     let images = spec
         .tasks_mut()

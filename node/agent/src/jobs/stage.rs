@@ -200,6 +200,7 @@ impl JobManager {
             .await?;
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, old.as_ref()).await?);
         crate::network::check_conflicts(&self.network, &spec).await?;
+        check_project(self, &spec).await?;
         take(&mut spec, None);
         spec.tasks_mut().for_each(|task| task.attached = false);
         (spec.resumes, spec.update.canaries) = (Some(origin), None);
@@ -222,7 +223,20 @@ pub(crate) async fn check_references(
 ) -> Result<(), ServiceError> {
     crate::network::check_conflicts(&manager.network, spec).await?;
     check_volumes(manager, spec).await?;
+    check_project(manager, spec).await?;
     crate::objects::references::check_references(&manager.agent, spec, commit).await
+}
+
+pub(crate) async fn check_project(
+    manager: &JobManager,
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
+    let Some(spec) = spec.project().map(|_| spec.clone()) else { return Ok(()) };
+    manager
+        .agent
+        .store
+        .read(move |reader| crate::projects::storage::check_current(reader, &spec))
+        .await?
 }
 
 /// Only Docker's containers resolve a volume with driver options. Another job would get an empty one.

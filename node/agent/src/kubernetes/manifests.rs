@@ -4,20 +4,22 @@ use serde_json::Value;
 use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::machinery::managed::Manager;
-use starling_api::frameworks::kubernetes::{Resource, admission, meta};
+use starling_api::frameworks::kubernetes::workloads::translate;
+use starling_api::frameworks::kubernetes::{Resource, admission, meta, stateful};
+use starling_core::view::impact::Planned;
 
 use super::{Kubernetes, Target, WriteMode};
 use crate::access::Principal;
 use crate::error::ServiceError;
 
 impl Kubernetes {
-    /// An invalid object fails the call before anything is written.
+    /// An invalid object fails the call before anything is written. Also returns the jobs that it stands for.
     pub(crate) async fn apply_manifests(
         &self,
         principal: &Principal,
         objects: Vec<Value>,
         dry_run: bool,
-    ) -> Result<ApplyReport, ServiceError> {
+    ) -> Result<(ApplyReport, Planned), ServiceError> {
         let (mut all, manager) =
             (Vec::new(), Manager { name: "starling".to_owned(), subresource: None });
         for object in &objects {
@@ -40,7 +42,7 @@ impl Kubernetes {
         }
         // What workloads use comes before them.
         all.sort_by_key(|it| it.0.resource);
-        let mut report = ApplyReport::default();
+        let (mut report, mut admitted) = (ApplyReport::default(), Vec::new());
         for is_trial in [true].into_iter().chain((!dry_run).then_some(false)) {
             report = ApplyReport::default();
             for (target, object, name) in &all {
@@ -57,6 +59,7 @@ impl Kubernetes {
                     .await
                 {
                     Ok(written) => {
+                        admitted.extend(is_trial.then_some((target.resource, written.object)));
                         report
                             .warnings
                             .extend(written.warnings.iter().map(|it| format!("{name}: {it}")));
@@ -75,6 +78,43 @@ impl Kubernetes {
                 }
             }
         }
-        Ok(report)
+        Ok((report, self.jobs_of(admitted).await?))
+    }
+
+    /// The first pod of a StatefulSet stands for all.
+    async fn jobs_of(&self, mut objects: Vec<(Resource, Value)>) -> Result<Planned, ServiceError> {
+        for (_, set) in Vec::from_iter(
+            objects.extract_if(.., |(resource, _)| *resource == Resource::StatefulSet),
+        ) {
+            objects.extend(
+                stateful::claims(&set, stateful::ordinals(&set).start)
+                    .map(|claim| (Resource::Claim, claim)),
+            );
+            objects.push((
+                Resource::Pod,
+                admission::with_defaults(Resource::Pod, &stateful::sample(&set)),
+            ));
+        }
+        let mut planned = Planned::default();
+        for (resource, object) in &objects {
+            let namespace = meta(object, "namespace");
+            if *resource == Resource::Claim
+                && matches!(admission::claim_replication(&object["spec"]), Ok(Some(_)))
+            {
+                planned.replicated.insert(format!("{namespace}/{}", meta(object, "name")));
+            } else if resource.is_workload() {
+                let stored = self.dependencies(namespace).await?;
+                let own = objects
+                    .iter()
+                    .map(|(_, other)| other)
+                    .filter(|other| meta(other, "namespace") == namespace);
+                let dependencies =
+                    Vec::from_iter(own.chain(stored.iter().map(|other| &other.value)));
+                planned
+                    .specs
+                    .extend(translate(*resource, object, &dependencies).map(|job| job.spec));
+            }
+        }
+        Ok(planned)
     }
 }

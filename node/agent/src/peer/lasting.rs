@@ -34,6 +34,28 @@ pub(crate) async fn post(
     .await
 }
 
+/// Streams both the request and the reply.
+pub(crate) async fn stream(
+    agent: &Agent,
+    node: NodeId,
+    path: &str,
+    body: axum::body::Body,
+) -> Result<Incoming, ServiceError> {
+    let reply = async {
+        let response = exchange(agent, node, Request::post(path), body, Duration::MAX).await?;
+        Ok(match response.status() {
+            status if status.is_success() => Ok(response.into_body()),
+            status => Err((status, whole(response, ANSWER_BYTES_MAX).await?)),
+        })
+    };
+    match while_reachable(agent, node, reply).await? {
+        Ok(body) => Ok(body),
+        Err((status, body)) => {
+            decode_reply::<()>(status, &body).and(Err(crate::error::Gone.into()))
+        }
+    }
+}
+
 pub(crate) async fn while_reachable<T>(
     agent: &Agent,
     node: NodeId,

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use gossip_core::container::MountSpec;
+use gossip_core::container::{MountSpec, Provided, ProvidedMount};
 use gossip_core::id::JobId;
+use gossip_core::spec::{JobSpec, Program};
 use starling_api::Ack;
 use starling_api::file::project::{
     Action, ActionReport, ActionRequest, Condition, DEPENDS_ON_LABEL, Dependencies,
@@ -110,7 +111,17 @@ impl Operator<'_> {
         match action {
             Action::Stop => {}
             Action::Start | Action::Restart => {
-                let Some(job) = self.start(member).await? else { return Ok(None) };
+                let job = match with_files(request, member) {
+                    Some((job, spec)) => Some(
+                        self.jobs
+                            .continue_job(self.principal, job, spec, Ack::default())
+                            .await?
+                            .1
+                            .job,
+                    ),
+                    None => self.start(member).await?,
+                };
+                let Some(job) = job else { return Ok(None) };
                 return self.wait(job, Condition::Started).await.map(|_| Some(job));
             }
             Action::Remove | Action::Down => {
@@ -138,6 +149,24 @@ impl Operator<'_> {
         }
         Ok(None)
     }
+}
+
+/// The last job of a member that starts, and its spec with the request's shipped files if those differ.
+fn with_files(request: &ActionRequest, member: &Member) -> Option<(JobId, JobSpec)> {
+    let job =
+        member.job.as_ref().filter(|_| request.action == Action::Restart || !member.is_live())?;
+    let (shipped, mut spec) = (request.shipped.get(member.service())?, job.spec.as_asked());
+    let is_files = |mount: &ProvidedMount| matches!(mount.source, Provided::Files(_));
+    for task in spec.tasks_mut() {
+        let Program::Container(container) = &mut task.run else { continue };
+        for old in container.provided.iter_mut().filter(|old| is_files(old)) {
+            if let Some(new) = shipped.iter().find(|new| new.target == old.target && is_files(new))
+            {
+                old.source = new.source.clone();
+            }
+        }
+    }
+    (spec != job.spec.as_asked()).then_some((job.last, spec))
 }
 
 fn applies(request: &ActionRequest, member: &Member) -> bool {
@@ -265,6 +294,43 @@ impl Projects {
         for job in members.iter().filter_map(|member| Some(member.job.as_ref()?.view.id)) {
             self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
         }
+        // What would keep a member from starting must be refused before it is stopped.
+        for (job, mut spec) in
+            Vec::from_iter(members.iter().filter_map(|member| with_files(&request, member)))
+        {
+            crate::error::validation::check(&spec)?;
+            crate::images::manage::pin(&self.images, principal, &mut spec).await?;
+            crate::jobs::grants::settle(&self.agent, principal, Some(job), &mut spec).await?;
+        }
+        if starts && let Some(docker) = crate::host::dockerd::Dockerd::of_host().await {
+            let view = self.inspect_project(principal, name).await?;
+            if let Some(home) =
+                view.summary.home.as_ref().filter(|home| home.node == self.agent.facts.node)
+            {
+                let specs = Vec::from_iter(
+                    members.iter().filter_map(|member| Some(&member.job.as_ref()?.spec)),
+                );
+                docker
+                    .check(&view, home.directory.as_deref(), &specs, &[].into())
+                    .await
+                    .map_err(ServiceError::conflict)?;
+            }
+        }
+        let key = project.clone();
+        if !starts
+            && self
+                .agent
+                .store
+                .read(move |reader| reader.project(&key.namespace, &key.name).conversion)
+                .await?
+                .is_some()
+        {
+            self.agent
+                .change_project(principal, (&project.namespace, &project.name), |record| {
+                    record.conversion = None
+                })
+                .await?;
+        }
         let stopped = members.iter().filter(|member| starts && !member.is_live());
         for member in stopped.filter(|member| !is_superseded(member, &members)) {
             if let Some(job) = &member.job {
@@ -331,6 +397,7 @@ impl Projects {
             crate::tasks::tmpfs_volumes::collect(&self.agent).await;
             members.retain(|member| request.volumes_of.contains(member.service()));
             report.notices.extend(self.remove_inherited(principal, &project, &members).await?);
+            report.notices.extend(self.remove_parts(principal, &project, &request).await?);
         }
         Ok(report)
     }
@@ -353,8 +420,7 @@ impl Projects {
             .collect();
         let mut notices = Vec::new();
         for volume in self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items {
-            if volume.anonymous
-                && volume.namespace == project.namespace
+            if volume.namespace == project.namespace
                 && names.contains(&gossip_core::volume::mount_name(&volume.name))
             {
                 let removed = self

@@ -60,6 +60,12 @@ impl ComposeText {
             volumes: &view.volumes,
             paths: &view.paths,
             keeps_released: !is_forced,
+            copies: project
+                .copies()
+                .map_err(ServiceError::invalid)?
+                .or(view.summary.copies)
+                .unwrap_or(1),
+            layout: &view.layout,
             ..Site::new(&view.summary.namespace, &home, check_flags)
         };
         let stack = project
@@ -84,6 +90,7 @@ impl ComposeText {
     pub(super) fn add_to(self, request: &mut ApplyRequest) -> Vec<String> {
         request.recreate.get_or_insert(Recreate::AsNeeded);
         let order = self.order();
+        request.prerequisites.volumes.extend(self.request.prerequisites.volumes);
         let mut services = self.request.services;
         request.specs.extend(
             order.iter().filter_map(|(name, _)| services.remove(name)).map(|service| service.spec),
@@ -112,7 +119,7 @@ impl ComposeText {
             projects.project_up(principal, &self.name, ack, self.request, translate).await?;
         let items =
             names.into_iter().map(|name| JobReport { name, ..JobReport::default() }).collect();
-        let mut all = ApplyReport { items, warnings: self.warnings };
+        let mut all = ApplyReport { items, warnings: self.warnings, verdict: None };
         let collect = async move {
             loop {
                 match events.recv().await.ok_or(Gone)? {
@@ -125,10 +132,9 @@ impl ComposeText {
                     UpEvent::Reached { .. } => {}
                     UpEvent::Done => return Ok(all),
                     UpEvent::Failed { service, error } => {
-                        let at = services
-                            .iter()
-                            .position(|name| *name == service)
-                            .ok_or_else(|| bad(service))?;
+                        let Some(at) = services.iter().position(|name| *name == service) else {
+                            return Err(ServiceError::conflict(error));
+                        };
                         let failed = all.items[at].name.clone();
                         all.items
                             .iter_mut()

@@ -145,6 +145,10 @@ impl Projects {
             &project.namespace,
             &JobNames { own: None, network_owner: Some("owner".to_owned()) },
         )?;
+        // Its image may have volumes.
+        let mut assumed = spec.clone();
+        assumed.tasks_mut().for_each(|task| task.has_image_volumes = true);
+        crate::jobs::stage::check_project(&self.jobs, &assumed).await?;
         let wanted: Vec<_> =
             spec.groups.iter().flat_map(|group| paths(&home.node, group)).collect();
         let denied = match principal.host_user.filter(|_| home.node == me) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::Provided;
 use gossip_core::spec::{CONTAINER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use starling_api::file::project::{
-    Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask, is_scaled_away,
+    Home, NUMBER_LABEL, ProjectJob, ProjectRecord, ProjectSummary, ProjectTask, is_scaled_away,
 };
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::{Instance, Workload};
@@ -19,7 +19,7 @@ use crate::store::Reader;
 
 const NAME_BYTES_MAX: usize = 200;
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub(super) struct ProjectName {
     pub(super) namespace: String,
     pub(super) name: String,
@@ -41,6 +41,13 @@ impl ProjectName {
             )));
         }
         Ok(Self { namespace, name: name.to_owned() })
+    }
+
+    pub(super) fn records(reader: Reader<'_>) -> impl Iterator<Item = (Self, ProjectRecord)> {
+        reader.documents.list(Collection::Projects, None).filter_map(|document| {
+            let (name, record) = ProjectRecord::of(document)?;
+            Some((Self { namespace: document.namespace.clone(), name: name.to_owned() }, record))
+        })
     }
 
     /// All that have a job.
@@ -139,8 +146,14 @@ impl ProjectName {
             *states.entry(container.state().to_owned()).or_default() += 1;
         }
         let home_name = home.as_ref().map(|home| reader.core.node_name(&home.node));
+        let record = reader.project(&self.namespace, &self.name);
+        let is_new = record.home.is_none() && members.is_empty();
+        let default =
+            if is_new { reader.core.state().cluster_settings().compose_copies } else { 1 };
         ProjectSummary {
             name: self.name.clone(),
+            copies: record.copies.or(Some(default)),
+            verdict: None,
             namespace: self.namespace.clone(),
             home,
             home_name,

@@ -88,6 +88,32 @@ pub(super) fn check_nodes(core: &Core, spec: &JobSpec) -> Result<(), ServiceErro
     Ok(())
 }
 
+/// The users of a project volume run on one node.
+pub(super) fn check_together(core: &Core, specs: &[JobSpec]) -> Result<(), ServiceError> {
+    let (mut nodes, mut sum) =
+        (Vec::from_iter(core.state().nodes()), gossip_core::resources::Resources::default());
+    for spec in specs {
+        for group in spec.groups.iter().filter(|group| group.project_volume().is_some()) {
+            sum = sum.saturating_add(&group.ask().times(group.count));
+            let fits_one_node =
+                spec.most_per_node(group).is_none_or(|most| group.count as usize <= most);
+            nodes.retain(|(node, card)| {
+                fits_one_node && group.may_be_on(node, card) && card.capacity.fits(&sum)
+            });
+            if nodes.is_empty() {
+                let why = "none can run it together with the other users of the project volume"
+                    .to_owned();
+                return Err(unschedulable(
+                    spec,
+                    why,
+                    "change its placement or its reservations, or let its mounts opt out with `x-starling: {copies: 1}`",
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to give up a running container while its successor could not be stored or started.
 pub(super) async fn check_successor(
     agent: &Agent,
@@ -123,7 +149,8 @@ fn check_available(
         return Ok(());
     };
     let holder = holders.iter().copied().min_by_key(|node| core.is_lost(node));
-    let has_volumes = group.volumes().next().is_some() || spec.has_anonymous_volumes();
+    let has_volumes = group.project_volume().is_none()
+        && (group.volumes().next().is_some() || spec.has_anonymous_volumes());
     let only = group.pinned_node().or(holder.filter(|_| has_volumes));
     let nodes =
         core.node_views(now).into_iter().filter(|view| only.is_none_or(|node| node == view.id));

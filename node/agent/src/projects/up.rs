@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::actions::Operator;
+use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
 use super::replace::{Replacement, port_taken};
 use super::{Projects, preflight, progress};
@@ -30,6 +31,7 @@ use crate::access::Principal;
 use crate::containers::Translate;
 use crate::error::ServiceError;
 use crate::error::validation::{bad, check};
+use crate::host::dockerd::Dockerd;
 use crate::images::manage;
 use crate::jobs::{grants, take};
 use crate::store::admission::Port;
@@ -47,6 +49,8 @@ struct Rollout<'a> {
     events: mpsc::Sender<UpEvent>,
     /// Set at the first failure.
     failed: CancellationToken,
+    /// Unset once a conversion has stopped services, which must all start again.
+    needs_client: bool,
     applied: BTreeMap<String, SetOnce<Applied>>,
 }
 
@@ -69,46 +73,89 @@ impl Projects {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
         self.check_home(principal, &project, &request.home, request.moves_home).await?;
-        let warnings = self.prepare(principal, &project, &mut request).await?;
-        let UpRequest {
-            home,
-            services,
-            prerequisites,
-            mut profiles,
-            wait_timeout_s,
-            stop_timeout_s,
-            ..
-        } = request;
+        let mut warnings = self.check_docker(principal, &project, &request).await?;
+        warnings.extend(self.prepare(principal, &project, &mut request).await?);
+        let (prerequisites, mut profiles) =
+            (std::mem::take(&mut request.prerequisites), std::mem::take(&mut request.profiles));
         (profiles.namespace, profiles.project) = (project.namespace.clone(), project.name.clone());
+        let conversion =
+            Box::pin(Conversion::plan(self, principal, project.clone(), request)).await?;
+        let UpRequest { home, services, .. } = &conversion.request;
         self.record_profiles(principal, profiles).await?;
         self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
             .await?;
         let data_paths = services.values().flat_map(|service| service.spec.written_paths());
-        self.record_home(principal, &project, &home, &data_paths.map(str::to_owned).collect())
+        self.record_home(principal, &project, home, &data_paths.map(str::to_owned).collect())
             .await?;
+        conversion.begin(self).await?;
+        Ok(self.roll_out(conversion, ack, warnings, translate))
+    }
+
+    /// Refuses to run beside the Docker daemon of this host, whose socket the client may not be able to use.
+    async fn check_docker(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        request: &UpRequest,
+    ) -> Result<Vec<String>, ServiceError> {
+        let is_local = request.home.node == self.agent.facts.node && principal.namespace.is_none();
+        let Some(docker) = Dockerd::of_host().await.filter(|_| is_local) else {
+            return Ok(Vec::new());
+        };
+        let view = self
+            .inspect_project(principal, &format!("{}/{}", project.namespace, project.name))
+            .await?;
+        let specs = Vec::from_iter(request.services.values().map(|service| &service.spec));
+        docker
+            .check(&view, request.home.directory.as_deref(), &specs, &request.parts)
+            .await
+            .map_err(ServiceError::conflict)
+    }
+
+    pub(super) fn roll_out(
+        &self,
+        conversion: Conversion,
+        ack: Ack,
+        warnings: Vec<String>,
+        translate: Translate,
+    ) -> mpsc::Receiver<UpEvent> {
+        let UpRequest { wait_timeout_s, stop_timeout_s, .. } = conversion.request;
         let limit = wait_timeout_s
             .filter(|seconds| *seconds > 0)
             .map_or(WAIT_MAX, |seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));
-        let ((events, receiver), projects, principal) =
-            (mpsc::channel(EVENTS_WAITING), self.clone(), principal.clone());
+        let ((events, receiver), projects) = (mpsc::channel(EVENTS_WAITING), self.clone());
         let run = async move {
-            let rollout = Rollout {
+            let services = conversion.request.services.clone();
+            let mut rollout = Rollout {
                 projects: &projects,
-                project,
-                operator: projects.operator(&principal, translate, stop_timeout_s),
+                project: conversion.project.clone(),
+                operator: projects.operator(&conversion.principal, translate, stop_timeout_s),
                 ack,
-                deadline: Instant::now() + limit,
+                deadline: Instant::now(),
                 events,
                 failed: CancellationToken::new(),
+                needs_client: !conversion.stops_services(),
                 applied: services.keys().map(|name| (name.clone(), SetOnce::new())).collect(),
             };
-            for message in warnings {
-                rollout.tell(UpEvent::Warning { message }).await;
-            }
-            rollout.run(services).await;
+            rollout.warn(warnings).await;
+            let end = match Box::pin(conversion.run(&projects, &rollout.operator)).await {
+                // The copy may have taken long, and the user has done something else by now.
+                Ok(_) if rollout.needs_client && rollout.events.is_closed() => UpEvent::Done,
+                Ok(notices) => {
+                    rollout.warn(notices).await;
+                    rollout.deadline = Instant::now() + limit;
+                    rollout.run(services).await
+                }
+                Err(error) => UpEvent::Failed { service: String::new(), error: error.complaint() },
+            };
+            let notice = Box::pin(conversion.finish(&projects))
+                .await
+                .unwrap_or_else(|error| Some(error.one_line()));
+            rollout.warn(Vec::from_iter(notice)).await;
+            rollout.tell(end).await;
         };
         self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(run));
-        Ok(receiver)
+        receiver
     }
 
     /// Pins the images and settles the host paths of all services. Returns warnings.
@@ -128,7 +175,8 @@ impl Projects {
         let volumes =
             Arc::new(self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items);
         let mut warnings = Vec::new();
-        for (name, ServiceRequest { spec, replace, .. }) in &mut request.services {
+        for (name, service) in &mut request.services {
+            let ServiceRequest { spec, replace, .. } = service;
             let old = ProjectJob::current(&deployed, name).cloned();
             if *replace == Replace::Never && old.as_ref().is_some_and(|old| !old.is_removed) {
                 continue;
@@ -137,6 +185,11 @@ impl Projects {
             warnings.extend(preflight::diverged_volumes(spec, &volumes));
             warnings.extend(manage::pin(&self.images, principal, spec).await?);
             manage::apply_config(&self.images, spec).await?;
+            request.parts.extend(self.place_anonymous(project, (name, service), &deployed).await?);
+            let spec = &mut service.spec;
+            if request.copies.is_none() {
+                crate::jobs::stage::check_project(&self.jobs, spec).await?;
+            }
             warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
             warnings.extend(
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)
@@ -152,6 +205,8 @@ impl Projects {
                 })
                 .await??;
         }
+        let specs = Vec::from_iter(request.services.values().map(|service| service.spec.clone()));
+        self.agent.store.look(move |core, _| preflight::check_together(core, &specs)).await??;
         Ok(warnings)
     }
 }
@@ -196,7 +251,13 @@ impl Rollout<'_> {
         let _client_left = self.events.send(event).await;
     }
 
-    async fn run(&self, services: BTreeMap<String, ServiceRequest>) {
+    async fn warn(&self, messages: Vec<String>) {
+        for message in messages {
+            self.tell(UpEvent::Warning { message }).await;
+        }
+    }
+
+    async fn run(&self, services: BTreeMap<String, ServiceRequest>) -> UpEvent {
         let one = async |(name, request): (String, ServiceRequest)| {
             let error = Box::pin(self.service(&name, request)).await.err()?;
             let is_first = !self.failed.is_cancelled();
@@ -204,13 +265,13 @@ impl Rollout<'_> {
             is_first.then(|| UpEvent::Failed { service: name, error: error.complaint() })
         };
         let failure = join_all(services.into_iter().map(one)).await.into_iter().flatten().next();
-        self.tell(failure.unwrap_or(UpEvent::Done)).await;
+        failure.unwrap_or(UpEvent::Done)
     }
 
     async fn service(
         &self,
         name: &str,
-        ServiceRequest { spec, dependencies, mut replace, until }: ServiceRequest,
+        ServiceRequest { spec, dependencies, mut replace, until, .. }: ServiceRequest,
     ) -> Result<(), ServiceError> {
         for (other, condition) in &dependencies {
             self.wait(other, *condition).await?;
@@ -300,7 +361,7 @@ impl Rollout<'_> {
         tokio::select! {
             reached = timeout_at(self.deadline, reached) => reached.unwrap_or_else(|_| gave_up("the time to wait is over")),
             () = self.failed.cancelled() => gave_up("another service failed"),
-            () = self.events.closed() => gave_up("the client left"),
+            () = self.events.closed(), if self.needs_client => gave_up("the client left"),
         }
     }
 }

@@ -103,6 +103,18 @@ impl Service {
         };
         let Candidate { view, outranks, volumes, mut notices } =
             self.parts.agent.store.look(candidate).await??;
+        let node = view.id;
+        let paths = self
+            .parts
+            .agent
+            .store
+            .read(move |reader| crate::projects::impact::written_paths(reader, node))
+            .await?;
+        let paths = few(paths.into_iter().map(|(_, path)| path).collect()).join(", ");
+        notices.extend(
+            (!paths.is_empty())
+                .then(|| format!("the data in these paths stays on {}: {paths}", view.name)),
+        );
         let admitted = self.parts.agent.gossip.admitted_by(view.id).await;
         let grants = grants(self, &view, &admitted, query.grants).await?;
         if outranks {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use gossip_core::container::MountSpec;
 use gossip_core::fact::TaskEnd;
 use gossip_core::spec::Program;
 use runtime::image::{Held, ImageConfig};
@@ -97,6 +98,18 @@ pub(crate) async fn launch(
     };
     if let Program::Container(container) = &mut launch.task.run {
         container.use_live_paths(&launcher.agent.facts.node);
+        // Without the node's time zone file, the image's applies.
+        container.mounts.retain(|mount| !matches!(mount, MountSpec::Bind { source, .. } if mount.is_on_every_node() && !std::path::Path::new(source).exists()));
+    }
+    if launch.task.run.container().is_some_and(|container| !container.held)
+        && under_way
+            .stop
+            .run_until_cancelled(super::project::await_dependencies(&launcher.agent, &launch))
+            .await
+            .is_none()
+    {
+        let reason = "it was stopped before its dependencies were ready".to_owned();
+        return Input::Ended { id, end: TaskEnd::Lost { reason } };
     }
     let here = here.with_grant(grant(&launcher, &launch).await);
     let request = async {
@@ -201,9 +214,11 @@ pub(crate) async fn launch(
         // The core has already withdrawn a task whose volume is missing, and that task waits.
         return Fault::Machines(not_started(125, reason)).input(id);
     }
-    if let Err(error) =
+    let narrowed = async {
+        super::project::narrow_mounts(&launcher.agent, &launch, &mut request).await?;
         super::pod::volumes::provide(&launcher, &launch, sub_paths, &mut request).await
-    {
+    };
+    if let Err(error) = narrowed.await {
         return Fault::Tasks(not_started(
             125,
             naming::short(&format!("cannot prepare its volumes: {error}")),

@@ -8,6 +8,7 @@ use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use runtime::image::Digest;
 use serde::Deserialize;
 use starling_api::file::resources::ProfileNeeds;
+use starling_api::file::{project::ProjectRecord, storage};
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
 use starling_api::frameworks::kubernetes::{Resource, is_terminating, items, values_of};
@@ -91,6 +92,15 @@ pub(super) fn add_profiles(
 ) {
     for document in documents.list(Collection::Projects, None) {
         let Document { namespace, name, value, .. } = &**document;
+        // Docker would never prune a project's directories.
+        if let Some((project, record)) = ProjectRecord::of(document)
+            && record.layout.inside().any(|part| part.starts_with(storage::FILES))
+        {
+            usage.add(
+                &user(format!("project {project}"), document),
+                [Item::volume(namespace, &storage::volume_name(project))],
+            );
+        }
         let Ok(needs) = ProfileNeeds::deserialize(value) else { continue };
         if !projects.contains(&(namespace, name)) {
             continue;

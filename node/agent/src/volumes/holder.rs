@@ -60,6 +60,7 @@ pub(crate) fn routes() -> Router<VolumeManager> {
     Router::new()
         .route("/v1/local/volumes", post(called))
         .route(super::mirrors::PATH, post(super::mirrors::called))
+        .route(&format!("{}/{{call}}", super::subtrees::PATH), post(super::subtrees::called))
         .route(transfer::RECEIVE_PATH, get(receiving))
         .route("/v1/local/volumes/export/{id}", get(exporting))
         .route("/v1/local/volumes/import/{namespace}/{name}", post(importing))
@@ -149,15 +150,23 @@ pub(super) async fn export(
         )));
     }
     let root = directories::open(manager, id).await?;
+    Ok(produce(manager, move |output| runtime::volume::export(root.as_fd(), output)))
+}
+
+/// What a blocking function writes. The stream fails if that does.
+pub(super) fn produce(
+    manager: &VolumeManager,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+) -> ByteStream {
     let (pieces, mut queue) = mpsc::channel(4);
     manager.agent.tasks.spawn_blocking(move || {
-        let output = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
-        if let Err(error) = runtime::volume::export(root.as_fd(), output) {
-            tracing::warn!(%error, copy = id, "an export is incomplete");
+        let mut output = BufWriter::with_capacity(PIECE_BYTES, Pieces(&pieces));
+        if let Err(error) = write(&mut output).and_then(|()| output.flush()) {
+            tracing::warn!(%error, "an export is incomplete");
             let _disconnected = pieces.blocking_send(Err(error));
         }
     });
-    Ok(futures::stream::poll_fn(move |cx| queue.poll_recv(cx)).boxed())
+    futures::stream::poll_fn(move |cx| queue.poll_recv(cx)).boxed()
 }
 
 struct Pieces<'a>(&'a mpsc::Sender<io::Result<Bytes>>);
@@ -173,7 +182,7 @@ impl Write for Pieces<'_> {
     }
 }
 
-fn stream_of(body: Body) -> ByteStream {
+pub(super) fn stream_of(body: Body) -> ByteStream {
     body.into_data_stream().map_err(io::Error::other).boxed()
 }
 

@@ -90,6 +90,11 @@ impl Mirrors {
         }
     }
 
+    /// Waits for the next pass. There is none while the cluster has no replicated volume.
+    pub(super) async fn next_pass(&self) {
+        let _never_closed = self.status.subscribe().changed().await;
+    }
+
     /// The space of each volume that is mounted here.
     pub(super) fn mounted(&self) -> impl Iterator<Item = (u64, Space)> {
         let ids: Vec<_> = self.status.borrow().keys().copied().collect();

@@ -7,6 +7,7 @@
 //! Invariant: every key is applied, or reported with its file and line.
 
 mod canonical;
+mod copies;
 mod interpolate;
 mod keys;
 mod merge;
@@ -28,6 +29,7 @@ pub use self::interpolate::{Variables, dotenv, interpolate};
 pub use self::mounts::{LocalMount, LocalUse, seed_volume, unseed_steps};
 pub use self::placement::{is_released, uses_machine};
 pub use self::site::{LocalPath, Site};
+pub(super) use self::translate::shortened;
 pub use self::translate::{Build, Content, Stack, StackJob, StackObject};
 pub use self::yaml::{Document, documents};
 use crate::file::project::{Condition, Dependencies};
@@ -75,6 +77,8 @@ pub struct Project {
     profile_needs: ProfileNeeds,
     /// The host paths that any service writes to, whatever its profiles.
     written: BTreeSet<PathBuf>,
+    /// The volume keys and host paths that stay out of the project volume.
+    unreplicated: BTreeSet<String>,
     document: Document,
     variables: Variables,
 }
@@ -133,6 +137,7 @@ impl Project {
             disabled: BTreeSet::new(),
             profile_needs: ProfileNeeds::default(),
             written: BTreeSet::new(),
+            unreplicated: BTreeSet::new(),
             document,
             variables,
         };
@@ -141,6 +146,7 @@ impl Project {
         let written = mounts.filter(|mount| mount["type"] == "bind" && mount["read_only"] != true);
         project.written =
             written.filter_map(|mount| Some(mount["source"].as_str()?.into())).collect();
+        project.unreplicated = project.opted_out();
         project.select(options);
         project.complete(&mut loader)?;
         project.warnings = loader.warnings;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use gossip_core::container::MountSpec;
+use gossip_core::container::{MountSpec, ProvidedMount};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::spec::JobSpec;
 use schemars::JsonSchema;
@@ -12,8 +12,9 @@ use serde_json::{Map, Value};
 use starling_core::view::{JobView, TaskView};
 
 use super::resources::{Prerequisites, ProfileNeeds};
+use super::storage::{Layout, Parts};
 use crate::deploy::JobReport;
-use crate::frameworks::document::{Collection, Name};
+use crate::frameworks::document::{Collection, Document, Name};
 use crate::types::Complaint;
 
 /// Each dependency as `SERVICE:CONDITION:RESTART`, separated by commas.
@@ -78,6 +79,13 @@ pub struct ProjectRecord {
     /// Its Compose files on the home node, and the files that go with them, for backups.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub definitions: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    #[serde(skip_serializing_if = "Layout::is_empty")]
+    pub layout: Layout,
+    /// The id of the conversion that is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<u32>,
 }
 
 impl ProjectRecord {
@@ -109,6 +117,11 @@ impl ProjectRecord {
         }
     }
 
+    /// With the name of its project.
+    pub fn of(document: &Document) -> Option<(&str, Self)> {
+        Some((document.name.strip_prefix("home/")?, Self::deserialize(&document.value).ok()?))
+    }
+
     pub fn name(namespace: &str, project: &str) -> Name {
         Name::new(Collection::Projects, namespace, &format!("home/{project}"))
     }
@@ -123,6 +136,12 @@ pub struct ProjectSummary {
     pub home_name: Option<String>,
     /// The number of its containers in each state.
     pub states: BTreeMap<String, usize>,
+    /// What `up` uses unless it is given another number.
+    #[serde(default)]
+    pub copies: Option<u8>,
+    /// Only in a list, and for a project that runs.
+    #[serde(default)]
+    pub verdict: Option<crate::impact::Verdict>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -136,6 +155,8 @@ pub struct ProjectView {
     /// The host paths that its services mount, or have written.
     #[serde(default)]
     pub paths: BTreeSet<String>,
+    #[serde(default)]
+    pub layout: Layout,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -204,12 +225,16 @@ pub fn is_scaled_away(spec: &JobSpec, task: &TaskView) -> bool {
         && spec.groups.iter().all(|group| !group.has_index(task.slot.index))
 }
 
+/// Whether Docker would give this name to an anonymous volume.
+pub fn is_generated(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// The anonymous volumes that Docker Compose has passed on by name.
 pub fn inherited_volumes(spec: &JobSpec) -> impl Iterator<Item = &MountSpec> {
     let containers =
         spec.groups.iter().flat_map(|group| &group.tasks).filter_map(|task| task.run.container());
-    let is_generated =
-        |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+
     containers
         .flat_map(|own| &own.mounts)
         .filter(move |mount| matches!(mount, MountSpec::Volume { name, .. } if is_generated(name)))
@@ -298,6 +323,9 @@ pub struct ServiceRequest {
     pub replace: Replace,
     /// What it must reach for the request to succeed.
     pub until: Condition,
+    /// The targets of the anonymous volumes that stay out of the project volume.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreplicated: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -316,6 +344,12 @@ pub struct UpRequest {
     pub wait_timeout_s: Option<u32>,
     /// Replaces the grace period of the containers that are stopped.
     pub stop_timeout_s: Option<u32>,
+    /// The number that the specs were made for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// Data that is not where this says is copied there first.
+    #[serde(default, skip_serializing_if = "Parts::is_empty")]
+    pub parts: Parts,
 }
 
 impl UpRequest {
@@ -370,6 +404,13 @@ pub struct ActionRequest {
     /// The services whose anonymous volumes a removal deletes.
     #[serde(default)]
     pub volumes_of: BTreeSet<String>,
+    /// The named volumes that a removal deletes from the project volume.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes: BTreeSet<String>,
+    /// The shipped files with which each service starts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, Vec<Map<String, Value>>>")]
+    pub shipped: BTreeMap<String, Vec<ProvidedMount>>,
 }
 
 impl ActionRequest {
@@ -381,6 +422,8 @@ impl ActionRequest {
             timeout_s: None,
             signal: None,
             volumes_of: BTreeSet::new(),
+            volumes: BTreeSet::new(),
+            shipped: BTreeMap::new(),
         }
     }
 }

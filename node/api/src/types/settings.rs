@@ -20,6 +20,8 @@ pub struct Settings {
     pub flap_delay_s: Option<u64>,
     /// Whether the effects of a node's failure are part of its alert.
     pub group_alerts: Option<bool>,
+    /// The number of copies for new Compose projects, from 1 to 3.
+    pub compose_copies: Option<u64>,
 }
 
 impl From<ClusterSettings> for Settings {
@@ -29,6 +31,7 @@ impl From<ClusterSettings> for Settings {
             isolation_delay_s: Some(stored.isolation_delay_s.into()),
             flap_delay_s: Some(stored.flap_delay_s.into()),
             group_alerts: Some(stored.group_alerts),
+            compose_copies: Some(stored.compose_copies.into()),
         }
     }
 }
@@ -58,6 +61,9 @@ impl Settings {
             flap_delay_s: seconds("flap-delay", self.flap_delay_s, DELAY_S)?
                 .unwrap_or(old.flap_delay_s),
             group_alerts: self.group_alerts.unwrap_or(old.group_alerts),
+            compose_copies: self
+                .compose_copies
+                .map_or(Ok(old.compose_copies), crate::file::storage::check_copies)?,
         })
     }
 }

@@ -14,7 +14,7 @@ pub const SIZE_MIN: u64 = 64 << 20;
 const SIZE_MAX: u64 = 4 << 40;
 /// ext4 would leave a smaller remainder unused.
 const SIZE_STEP: u64 = 16 << 20;
-const COPIES_MAX: u8 = 3;
+pub(crate) const COPIES_MAX: u8 = 3;
 const REBUILD_AFTER_S: std::ops::RangeInclusive<u32> = 10..=7 * 24 * 3600;
 
 /// What is left out stays as it is.

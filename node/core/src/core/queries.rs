@@ -197,6 +197,15 @@ impl Core {
         self.cluster.liveness().is_isolated()
     }
 
+    /// What the loss of a node would do to the jobs, once the `planned` ones are applied.
+    pub fn impact(
+        &self,
+        node: NodeId,
+        planned: &crate::view::impact::Planned,
+    ) -> Vec<crate::view::impact::JobImpact> {
+        self.view().impact(node, planned)
+    }
+
     pub fn node_conditions(&self, node: &NodeId) -> impl Iterator<Item = NodeCondition> + use<'_> {
         self.cluster.conditions(node)
     }

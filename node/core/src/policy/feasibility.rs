@@ -126,16 +126,24 @@ pub(crate) fn bound_on(
     if it.is_plain() && !cluster.state().is_avoided(spec.known_as()) {
         return None;
     }
+    let others = footprints_on(cluster, node, without);
+    let pools = card.offered();
+    let ground = Ground { pools: &pools, claimed: others.iter().collect(), held: Vec::new() };
+    ground.bound(&it).map(|(most, _)| most)
+}
+
+pub(crate) fn footprints_on(
+    cluster: &Cluster,
+    node: &NodeId,
+    without: Option<&SlotId>,
+) -> Vec<Footprint> {
     let others =
         cluster.state().all_claims().filter(|(at, it)| *at == node && Some(&it.slot) != without);
     let others = others.filter_map(|(_, claim)| {
         let spec = cluster.state().spec(&claim.generation.spec)?;
         Some(Footprint::of(spec, spec.group(&claim.slot.group)?).with(&claim.items))
     });
-    let others: Vec<_> = others.collect();
-    let pools = card.offered();
-    let ground = Ground { pools: &pools, claimed: others.iter().collect(), held: Vec::new() };
-    ground.bound(&it).map(|(most, _)| most)
+    others.collect()
 }
 
 /// Whether it could run one if nothing else ran there.

@@ -74,7 +74,7 @@ pub(crate) fn missing_for_volume<'a>(
 }
 
 /// Whether a node lacks a pinned image, or has sent no advert yet.
-fn lacks(view: View<'_>, node: NodeId, image: &ImageSpec) -> bool {
+pub(crate) fn lacks(view: View<'_>, node: NodeId, image: &ImageSpec) -> bool {
     let Some(id) = image.local_id() else { return false };
     if node == view.cluster.me() {
         return !view.bidding.bidder().stock.held.contains(&id);

@@ -13,10 +13,13 @@ use starling_api::access::Role;
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpRequest,
 };
+use starling_api::file::storage::{EditsQuery, Reservation};
+use starling_api::impact::{Impact, ImpactQuery};
 use starling_api::query::AckQuery;
+use starling_api::volumes::VolumeReport;
 
 use super::route::Route;
-use super::{NDJSON, streamed, strict_body};
+use super::{NDJSON, TAR, images, streamed, strict_body};
 use crate::body::Limit;
 use crate::docker::container_job;
 
@@ -24,6 +27,16 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::get("/v1/projects", list_projects).returns::<ProjectList>(),
         Route::get("/v1/projects/{project}", inspect_project).returns::<ProjectView>(),
+        Route::get("/v1/impact", impact).query::<ImpactQuery>().returns::<Impact>(),
+        Route::post("/v1/projects/{project}/volume", reserve_project_volume)
+            .body::<Reservation>(Role::Deployer)
+            .returns::<VolumeReport>()
+            .uninterruptible(),
+        Route::get("/v1/volumes/{name}/edits", list_edits).returns::<Value>(),
+        Route::post("/v1/volumes/{name}/edits", deliver_edits)
+            .query::<EditsQuery>()
+            .consumes(TAR)
+            .returns::<Value>(),
         Route::post("/v1/projects/{project}/up", project_up)
             .query::<AckQuery>()
             .body_with::<UpRequest>(Limit::FILE, |_| Role::Deployer)
@@ -70,4 +83,42 @@ async fn project_action(
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Json<ActionReport>, ServiceError> {
     service.project_action(&principal, &project, strict_body(body)?, container_job).await.map(Json)
+}
+
+async fn impact(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Query(query): Query<ImpactQuery>,
+) -> Result<Json<Impact>, ServiceError> {
+    service.impact(&principal, query).await.map(Json)
+}
+
+async fn reserve_project_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.reserve_project_volume(&principal, &project, strict_body(body)?).await.map(Json)
+}
+
+async fn list_edits(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Result<Response, ServiceError> {
+    Ok(streamed("application/json", service.list_edits(&principal, &name).await?))
+}
+
+async fn deliver_edits(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(EditsQuery { check }): Query<EditsQuery>,
+    body: axum::body::Body,
+) -> Result<Response, ServiceError> {
+    Ok(streamed(
+        "application/json",
+        service.deliver_edits(&principal, &name, check, images::archive(body)).await?,
+    ))
 }

@@ -15,6 +15,7 @@ use crate::client::Client;
 
 mod describe;
 mod drain;
+mod impact;
 mod inspect;
 mod remove;
 mod replace;
@@ -38,6 +39,12 @@ pub(crate) enum NodeCommand {
     Inspect {
         /// Name, id or id prefix
         node: String,
+    },
+    /// Show what the loss of a node would move, stop and destroy
+    #[command(after_help = "Examples:\n  starling node impact\n  starling node impact h2 --json")]
+    Impact {
+        /// Name, id or id prefix [default: each node]
+        node: Option<String>,
     },
     /// Show or set node labels for use in constraints
     #[command(after_help = describe::LABEL_EXAMPLES)]
@@ -80,6 +87,7 @@ pub(crate) async fn run(
         None => ls(&LsArgs::default(), client, out).await,
         Some(NodeCommand::Ls(args)) => ls(&args, client, out).await,
         Some(NodeCommand::Inspect { node }) => inspect::run(&node, client, out).await,
+        Some(NodeCommand::Impact { node }) => impact::run(node, client, out).await,
         Some(NodeCommand::Label(args)) => describe::label(args, client, out).await,
         Some(NodeCommand::Resource(args)) => describe::resource(args, client, out).await,
         Some(NodeCommand::Cordon(args)) => describe::cordon(args, true, client, out).await,

@@ -40,6 +40,9 @@ pub(crate) struct ConfigureArgs {
     /// Send the effects of a node's failure within its alert; initially true
     #[arg(long, value_name = "BOOL")]
     group_alerts: Option<bool>,
+    /// The default of `compose up --copies` for new projects; initially 1
+    #[arg(long, value_name = "N")]
+    compose_copies: Option<u64>,
 }
 
 pub(crate) async fn run(
@@ -53,6 +56,7 @@ pub(crate) async fn run(
             isolation_delay_s: args.isolation_delay.map(times::seconds_up),
             flap_delay_s: args.flap_delay.map(times::seconds_up),
             group_alerts: args.group_alerts,
+            compose_copies: args.compose_copies,
         };
         let answer = client.post(PATH, &change, Patience::Ordinary).await?;
         return report(&answer, out, |_| "changed the cluster's settings".to_owned());
@@ -69,6 +73,7 @@ pub(crate) async fn run(
         ("isolation-delay", seconds(settings.isolation_delay_s)),
         ("flap-delay", seconds(settings.flap_delay_s)),
         ("group-alerts", settings.group_alerts.map(|value| value.to_string())),
+        ("compose-copies", settings.compose_copies.map(|value| value.to_string())),
     ] {
         out.line(&format!("{name:<17}{}", value.unwrap_or_default()))?;
     }

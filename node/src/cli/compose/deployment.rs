@@ -25,6 +25,8 @@ pub(super) struct Deployment {
     pub(super) project: Option<Project>,
     /// The services in those files whose profiles the command did not enable.
     pub(super) disabled: BTreeSet<String>,
+    /// The value of `--copies`.
+    pub(super) copies: Option<u8>,
 }
 
 /// What of a deployed project a translation gives up.
@@ -43,7 +45,18 @@ pub(super) struct Translated {
     pub(super) is_at_home: bool,
 }
 
+fn older_agent() -> Failed {
+    Complaint::new("no_such_route", "the agent is older than this command")
+        .hint("upgrade and restart it, or use its own version of `starling`")
+        .into()
+}
+
 impl Deployment {
+    /// The route of a volume in its namespace.
+    pub(super) fn volume_route(&self, name: &str) -> String {
+        format!("/v1/volumes/{}", segment(&format!("{}/{name}", self.view.summary.namespace)))
+    }
+
     /// Reads the files with all profiles. With `--project-name`, they may be missing.
     pub(super) async fn find(
         args: &ProjectArgs,
@@ -79,15 +92,11 @@ impl Deployment {
         let route = format!("/v1/projects/{}", segment(&format!("{namespace}/{name}")));
         let view = match client.get(&route).await {
             Err(failed) if failed.code() == Some("no_such_route") => {
-                let complaint =
-                    Complaint::new("no_such_route", "the agent is older than this command");
-                return Err(complaint
-                    .hint("upgrade and restart it, or use its own version of `starling`")
-                    .into());
+                return Err(older_agent());
             }
             answer => answer?.parse()?,
         };
-        Ok(Self { route, view, project: None, disabled: BTreeSet::new() })
+        Ok(Self { route, view, project: None, disabled: BTreeSet::new(), copies: None })
     }
 
     pub(super) async fn refresh(&mut self, client: &mut Client) -> Result<(), Failed> {
@@ -183,7 +192,14 @@ impl Deployment {
                     .all(|group| group.pinned_node().or(group.prefers).is_none()));
         let home = Home::after_up(known, caller);
         let is_at_home = home.node == node && client.door().local().is_some();
+        let (in_file, stored) = (project.copies()?, self.view.summary.copies);
+        let copies = self.copies.or(in_file).or(stored).unwrap_or(1);
+        if copies > 1 && stored.is_none() {
+            return Err(older_agent());
+        }
         let site = Site {
+            copies,
+            layout: &self.view.layout,
             namespace: &self.view.summary.namespace,
             home: &home,
             is_at_home,
@@ -197,6 +213,10 @@ impl Deployment {
             check: check_flags,
         };
         let mut stack = project.translate(&site)?;
+        stack.copies = stored.and(stack.copies);
+        stack.warnings.extend(in_file.filter(|own| *own != copies).map(|own| {
+            format!("the file has `copies: {own}`, which the next `up` without --copies applies")
+        }));
         stack.warnings.extend((!keeps_placement).then(|| {
             "this node becomes the project's home; no files are copied from the earlier one"
                 .to_owned()

@@ -7,6 +7,7 @@ use gossip_core::object::Kind;
 use gossip_core::spec::PROJECT_LABEL;
 use starling_api::file::compose::{LocalUse, StackJob};
 use starling_api::file::project::{Action, ActionRequest, ProjectSummary, holds_volumes};
+use starling_api::file::storage::{Original, is_within, service_part, volume_name, volume_part};
 use starling_api::network::NetworkView;
 use starling_api::text::segment;
 use starling_core::view::Listing;
@@ -17,7 +18,7 @@ use crate::cli::errors::Failed;
 use crate::cli::output::Output;
 use crate::client::Client;
 
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(super) struct DownArgs {
     /// Also delete the volumes of the enabled services, except external ones and seeded ones
     #[arg(short, long)]
@@ -58,6 +59,23 @@ pub(super) async fn down(
         ActionRequest::new(Action::Down, (!named.is_empty()).then(|| selected.clone()));
     selected.retain(|_| args.volumes);
     (request.timeout_s, request.volumes_of) = (args.stop.timeout, selected.clone());
+    let deleted =
+        stack.iter().flat_map(|stack| &stack.jobs).filter(|job| selected.contains(&job.service));
+    let replicated =
+        BTreeSet::from_iter(deleted.flat_map(|job| &job.parts).filter_map(|(part, wanted)| {
+            match &wanted.original {
+                Some(Original::Volume(name)) if *part == volume_part(name) => Some(name.clone()),
+                _ => None,
+            }
+        }));
+    let is_own = |name: &&String| {
+        stack
+            .iter()
+            .flat_map(|stack| &stack.volumes)
+            .all(|volume| !volume.external || volume.name != format!("{namespace}/{name}"))
+    };
+    let replicated = BTreeSet::from_iter(replicated.iter().filter(is_own).cloned());
+    request.volumes.clone_from(&replicated);
     deployment.act(request, "removed", client, out).await?;
     for job in deployment
         .jobs_of(named)?
@@ -92,6 +110,20 @@ pub(super) async fn down(
         }
         let own = stack.volumes.iter().filter(|it| !it.external && mounted.contains(&it.name));
         all.extend(own.map(|volume| ("volume", volume.name.clone())));
+        all.extend(replicated.iter().map(|name| ("volume", format!("{namespace}/{name}"))));
+        let is_gone = |part: &String| {
+            replicated.iter().any(|name| *part == volume_part(name))
+                || selected.iter().any(|service| is_within(part, &service_part(service)))
+        };
+        if args.volumes && named.is_empty() && deployment.view.summary.copies > Some(1) {
+            match deployment.view.layout.inside().all(is_gone) {
+                true => all.push(("volume", format!("{namespace}/{}", volume_name(name)))),
+                false => out.note(&format!(
+                    "volume {}: kept, because it has the project's directories or other volumes",
+                    volume_name(name)
+                )),
+            }
+        }
     } else if args.volumes {
         out.warn(
             "warning: without the project's file, named volumes stay; see `starling volume ls`",

@@ -4,10 +4,15 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
-use starling_api::file::project::{Action, ActionRequest};
+use gossip_core::container::Provided;
+use starling_api::file::compose::LocalUse;
+use starling_api::file::project::{Action, ActionRequest, ProjectJob};
 use starling_api::types::Complaint;
 
-use super::deployment::Deployment;
+use super::deployment::{Deployment, Renew};
+use super::edits::{self, EditArgs};
+use super::local;
+use super::up::{check_docker, select, warn};
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
 use crate::client::Client;
@@ -18,8 +23,13 @@ pub(super) enum LifecycleCommand {
     Start { services: Vec<String> },
     /// Stop services
     Stop(StopArgs),
-    /// Stop and start services, without applying changes of the file
-    Restart(StopArgs),
+    /// Stop and start services with their edited files, without applying changes of the Compose file
+    Restart {
+        #[command(flatten)]
+        stop: StopArgs,
+        #[command(flatten)]
+        edits: EditArgs,
+    },
     /// Send a signal to services
     Kill {
         /// The signal [default: SIGKILL]
@@ -35,7 +45,7 @@ pub(super) enum LifecycleCommand {
     Rm(RmArgs),
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(super) struct StopArgs {
     /// Kill them after this many seconds [default: their stop_grace_period]
     #[arg(short, long, value_name = "SECONDS")]
@@ -76,20 +86,25 @@ impl Deployment {
 pub(super) async fn run(
     command: LifecycleCommand,
     deployment: &Deployment,
-    client: &Client,
+    client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
     let request = |action, named: &[String]| {
         deployment.selected(named).map(|services| ActionRequest::new(action, Some(services)))
     };
-    let (request, done) = match command {
+    let edits = if let LifecycleCommand::Restart { edits, .. } = &command {
+        edits.clone()
+    } else {
+        EditArgs::default()
+    };
+    let (mut request, done) = match command {
         LifecycleCommand::Start { services } => (request(Action::Start, &services)?, "started"),
         LifecycleCommand::Stop(StopArgs { timeout, services }) => {
             let mut request = request(Action::Stop, &services)?;
             request.services.take_if(|_| services.is_empty());
             (ActionRequest { timeout_s: timeout, ..request }, "stopped")
         }
-        LifecycleCommand::Restart(StopArgs { timeout, services }) => (
+        LifecycleCommand::Restart { stop: StopArgs { timeout, services }, .. } => (
             ActionRequest { timeout_s: timeout, ..request(Action::Restart, &services)? },
             "restarted",
         ),
@@ -117,7 +132,58 @@ pub(super) async fn run(
             )
         }
     };
+    if matches!(request.action, Action::Start | Action::Restart)
+        && deployment.project.is_some()
+        && deployment.view.summary.copies.is_some()
+    {
+        add_files(&mut request, &edits, deployment, client, out).await?;
+    }
     deployment.act(request, done, client, out).await.map(|()| 0)
+}
+
+/// Delivers and ships the files of the services that start.
+async fn add_files(
+    request: &mut ActionRequest,
+    args: &EditArgs,
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    let Ok(mut translated) = deployment.translate(Renew::Nothing, client).await else {
+        out.warn("warning: the file is invalid, so edited files are not delivered");
+        return Ok(());
+    };
+    let stack = &mut translated.stack;
+    select(
+        stack,
+        &Vec::from_iter(request.services.iter().flatten().cloned()),
+        request.action == Action::Start,
+    );
+    stack.jobs.retain(|job| {
+        ProjectJob::current(&deployment.view.jobs, &job.service).is_some_and(|old| !old.is_removed)
+    });
+    stack.jobs.iter_mut().for_each(|job| {
+        job.local.retain(|mount| {
+            mount.how != LocalUse::Replicated { is_new: true } && mount.source.exists()
+        })
+    });
+    (stack.copies, stack.warnings) = (deployment.view.summary.copies, Vec::new());
+    check_docker(&translated, deployment, out).await?;
+    warn(&translated, deployment, out);
+    edits::deliver(args, deployment, &translated.stack, client, out).await?;
+    for mut job in translated.stack.jobs {
+        local::ship(&mut job, client).await?;
+        let provided = job
+            .spec
+            .tasks_mut()
+            .filter_map(|task| Some(task.run.container()?.provided.clone()))
+            .flatten();
+        let shipped = provided
+            .filter(|mount| matches!(&mount.source, Provided::Files(files) if files.id.is_some()))
+            .collect();
+        request.shipped.insert(job.service, shipped);
+    }
+    Ok(())
 }
 
 fn confirm(services: &BTreeSet<String>, out: Output) -> Result<bool, Failed> {

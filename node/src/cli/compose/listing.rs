@@ -6,6 +6,7 @@ use clap::Args;
 use gossip_core::spec::{PROJECT_LABEL, reference};
 use serde_json::json;
 use starling_api::file::project::{ProjectList, ProjectTask};
+use starling_api::file::storage;
 use starling_api::text::segment;
 use starling_api::types::Complaint;
 use starling_core::view::{Listing, TaskView};
@@ -37,7 +38,7 @@ pub(super) async fn ls(args: &ListArgs, client: &mut Client, out: Output) -> Res
     list.items.retain(|project| {
         args.all || project.states.keys().any(|state| state != "exited" && state != "created")
     });
-    let mut table = Table::new(["NAME", "STATUS", "HOME", "DIRECTORY"]);
+    let mut table = Table::new(["NAME", "STATUS", "HOME", "DIRECTORY", "FAILOVER"]);
     for project in &list.items {
         let states: Vec<_> =
             project.states.iter().map(|(state, count)| format!("{state}({count})")).collect();
@@ -50,6 +51,11 @@ pub(super) async fn ls(args: &ListArgs, client: &mut Client, out: Output) -> Res
             states.join(", "),
             project.home_name.clone().unwrap_or_default(),
             directory.unwrap_or_default(),
+            project
+                .verdict
+                .as_ref()
+                .map_or("", |verdict| if verdict.survives { "yes" } else { "no" })
+                .to_owned(),
         ]);
     }
     match args.format(out) {
@@ -105,6 +111,12 @@ pub(super) async fn ps(
         Format::Json => out.json(json!(Listing { items, as_of, view }).to_string().as_bytes()),
         Format::Quiet => items.iter().try_for_each(|task| out.line(&task.view.task)),
         Format::Human => {
+            if deployment.view.layout.inside().any(|part| part.starts_with(storage::FILES)) {
+                out.note(&format!(
+                    "note: the live data of its directories is in the volume {}",
+                    storage::volume_name(&deployment.view.summary.name)
+                ));
+            }
             let mut table = Table::new([
                 "TASK",
                 "SERVICE",

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, stream};
-use gossip_core::container::{Provided, SHIPPED_NAME};
+use gossip_core::container::{Provided, SHIPPED_NAME, normalize_path};
 use gossip_core::object_ref::FileAccess;
 use gossip_core::spec::Program;
 use starling_agent::images::build::Store as _;
@@ -84,27 +84,15 @@ pub(super) async fn prepare(
     }
     for job in jobs.iter_mut() {
         ensure(&mut job.spec, client, out).await?;
-        for mount in
-            job.local.iter().filter(|it| matches!(it.how, LocalUse::Shipped | LocalUse::Live))
-        {
-            let paths = vec![(mount.source.clone(), SHIPPED_NAME.into())];
-            let (id, bytes) = send_paths(paths, client, Output { format: Format::Quiet }).await?;
-            for task in job.spec.tasks_mut() {
-                let Program::Container(container) = &mut task.run else { continue };
-                for provided in container.provided.iter_mut().filter(|it| {
-                    it.target == gossip_core::container::normalize_path(&mount.target)
-                        || it.target == mount.target
-                }) {
-                    if let Provided::Files(files) = &mut provided.source {
-                        (files.id, files.bytes) = (Some(id), Some(bytes));
-                    }
-                }
-            }
-        }
+        ship(job, client).await?;
     }
     for job in jobs {
         for mount in &job.local {
             let LocalUse::Seeded(volume) = &mount.how else { continue };
+            // A conversion fills it.
+            if mount.delivery.as_ref().is_some_and(|(other, _)| other != volume) {
+                continue;
+            }
             let route =
                 format!("/v1/volumes/{}", segment(&format!("{}/{volume}", job.spec.namespace)));
             match client.get(&route).await {
@@ -126,26 +114,55 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-async fn seed(route: &str, directory: PathBuf, client: &mut Client) -> Result<(), Failed> {
-    let (reader, writer) = io::pipe()?;
-    let packing = tokio::task::spawn_blocking(move || {
-        runtime::pack(&directory, Path::new("."), io::BufWriter::new(writer))
-    });
-    // An archive that lacks files must not look complete.
-    let end = stream::once(packing).filter_map(async |packed| {
-        match packed.map_err(io::Error::other).flatten() {
-            Ok(left_out) => left_out.map(|why| Err(io::Error::other(why))),
-            Err(error) => Some(Err(error)),
+/// Uploads the shipped files that the job does not keep as deployed.
+pub(super) async fn ship(job: &mut StackJob, client: &mut Client) -> Result<(), Failed> {
+    for task in job.spec.tasks_mut() {
+        let Program::Container(container) = &mut task.run else { continue };
+        for provided in &mut container.provided {
+            if let Provided::Files(files) = &mut provided.source
+                && files.id.is_none()
+                && let Some(mount) = job
+                    .local
+                    .iter()
+                    .find(|mount| normalize_path(&mount.target) == normalize_path(&provided.target))
+            {
+                let paths = vec![(mount.source.clone(), SHIPPED_NAME.into())];
+                let (id, bytes) =
+                    send_paths(paths, client, Output { format: Format::Quiet }).await?;
+                (files.id, files.bytes) = (Some(id), Some(bytes));
+            }
         }
-    });
+    }
+    Ok(())
+}
+
+async fn seed(route: &str, directory: PathBuf, client: &mut Client) -> Result<(), Failed> {
+    let pack = move |output: &mut dyn io::Write| {
+        runtime::pack(&directory, Path::new("."), output)?
+            .map_or(Ok(()), |left_out| Err(io::Error::other(left_out)))
+    };
+    upload(&format!("{route}/import"), pack, client).await.map(drop)
+}
+
+/// Posts what a blocking function writes, and returns the reply.
+pub(super) async fn upload(
+    route: &str,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+    client: &mut Client,
+) -> Result<bytes::Bytes, Failed> {
+    let (reader, writer) = io::pipe()?;
+    let packing = tokio::task::spawn_blocking(move || write(&mut io::BufWriter::new(writer)));
+    // An archive that lacks files must not look complete.
+    let end = stream::once(packing)
+        .filter_map(async |packed| packed.map_err(io::Error::other).flatten().err().map(Err));
     let archive = ReaderStream::with_capacity(
         tokio::fs::File::from_std(OwnedFd::from(reader).into()),
         128 << 10,
     );
-    client
-        .upload(&format!("{route}/import"), archive.chain(end), Patience::Unlimited)
+    Ok(client
+        .upload(route, archive.chain(end), Patience::Unlimited)
         .await?
         .next()
-        .await
-        .map(drop)
+        .await?
+        .unwrap_or_default())
 }

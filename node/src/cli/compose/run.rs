@@ -8,7 +8,8 @@ use gossip_core::container::MountSpec;
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::NodeId;
 use gossip_core::spec::{JobKind, JobSpec, ONE_OFF_LABEL, Program, Streams};
-use starling_api::file::project::inherited_volumes;
+use starling_api::file::project::{ProjectView, inherited_volumes};
+use starling_api::file::storage::{volume_name, volume_part};
 use starling_api::job::ports::{Ports, ports};
 use starling_api::job::{Keyboard, job_name, mounts, variables};
 
@@ -65,13 +66,17 @@ pub(super) async fn run(
 ) -> Result<u8, Failed> {
     let translated = deployment.translate(Renew::Nothing, client).await?;
     warn(&translated, deployment, out);
+    super::up::check_docker(&translated, deployment, out).await?;
     let Translated { mut stack, home, .. } = translated;
     for mount in &mut args.volume {
         let MountSpec::Volume { name, .. } = mount else { continue };
         let declared = stack.volumes.iter().find(|volume| {
             volume.labels.get(starling_api::file::project::VOLUME_LABEL) == Some(name)
         });
-        if let Some((_, full)) = declared.and_then(|volume| volume.name.split_once('/')) {
+        if let Some(full) = declared
+            .and_then(|volume| Some(volume.name.split_once('/')?.1))
+            .or(stack.replicated.get(name).map(String::as_str))
+        {
             full.clone_into(name);
         }
     }
@@ -84,9 +89,11 @@ pub(super) async fn run(
         out,
     )
     .await?;
+    super::edits::deliver(&Default::default(), deployment, &stack, client, out).await?;
     // Its dependencies come before it.
     let Some(job) = stack.jobs.pop() else { return Ok(0) };
     let mut request = stack.into_request(home, prerequisites);
+    request.parts.extend(job.parts);
     for (name, service) in &mut request.services {
         service.until = job.dependencies.get(name).copied().unwrap_or(service.until);
     }
@@ -96,7 +103,7 @@ pub(super) async fn run(
         one_off(job.spec, &args),
         if args.how.has_terminal() { Keyboard::Terminal } else { Keyboard::Lines },
     );
-    add_host_options(&mut spec, &args, request.home.node)?;
+    add_host_options(&mut spec, &args, request.home.node, &deployment.view)?;
     if args.detach {
         return leave(JobSpec { remove: args.rm, ..spec }, None, None, client, out).await;
     }
@@ -167,9 +174,14 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
 }
 
 /// Adds the mounts and ports of the flags. They mean the home node, like those of the file.
-fn add_host_options(spec: &mut JobSpec, args: &RunArgs, home: NodeId) -> std::io::Result<()> {
+fn add_host_options(
+    spec: &mut JobSpec,
+    args: &RunArgs,
+    home: NodeId,
+    project: &ProjectView,
+) -> std::io::Result<()> {
     let group = &mut spec.groups[0];
-    let mut is_pinned = !args.publish.is_empty();
+    let mut is_pinned = !args.publish.is_empty() && group.project_volume().is_none();
     let Program::Container(own) = &mut group.tasks[0].run else { return Ok(()) };
     own.ports.extend(args.publish.iter().flat_map(Ports::on_node));
     own.networking.ingress.extend(args.publish.iter().filter_map(Ports::ingress));
@@ -183,7 +195,13 @@ fn add_host_options(spec: &mut JobSpec, args: &RunArgs, home: NodeId) -> std::io
         own.mounts.retain(|other| other.target() != mount.target());
         own.provided.retain(|other| other.target != mount.target());
         own.live_paths.iter_mut().for_each(|live| _ = live.sources.remove(mount.target()));
-        own.mounts.push(mount);
+        own.project_volume.iter_mut().for_each(|volume| _ = volume.paths.remove(mount.target()));
+        match &mount {
+            MountSpec::Volume { name, .. } if project.layout.has(&volume_part(name)) => {
+                own.mount_path(&volume_name(&project.summary.name), volume_part(name), &mount)
+            }
+            _ => own.mounts.push(mount),
+        }
     }
     if is_pinned && group.pinned_node().is_none() {
         group.constraints.push(Constraint::on(home));

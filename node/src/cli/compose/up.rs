@@ -6,25 +6,30 @@ use std::time::Duration;
 use clap::Args;
 use gossip_core::container::Pull;
 use gossip_core::spec::COUNT_MAX;
+use starling_agent::host::dockerd::Dockerd;
 use starling_api::deploy::{ApplyRequest, JobReport};
 use starling_api::file::compose::{LocalMount, LocalUse, Stack, unseed_steps};
 use starling_api::file::project::{
-    Action, ActionRequest, Condition, ProjectJob, Replace, UpEvent, UpRequest,
+    Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpEvent,
+    UpRequest,
 };
-use starling_api::file::resources::Recreate;
+use starling_api::file::resources::{Prerequisites, Recreate};
+use starling_api::file::storage::{FILES, Original, volume_name};
 use starling_api::types::Complaint;
 use starling_core::view::{JobState, JobView};
 
 use super::deployment::{Deployment, Renew, Translated};
+use super::edits::{self, EditArgs};
 use super::local::{self, Builds};
 use super::services;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::{Interrupts, or_interrupt};
-use crate::cli::job::deploy::{say, show_plan, warn_of_conversions};
+use crate::cli::job::deploy::{say, show_plan, show_verdict, warn_of_conversions};
 use crate::cli::job::run::{bounded_file, warn_if_alone};
 use crate::cli::output::Output;
 use crate::client::{Client, Patience, parse};
 
+const PROTECTED_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Clone, Debug, Default)]
@@ -38,6 +43,11 @@ pub(super) struct UpArgs {
     /// Give up waiting after this many seconds
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
+    /// Keep the project's data on this many nodes, so that it fails over; the project remembers it
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
+    copies: Option<u8>,
+    #[command(flatten)]
+    edits: EditArgs,
     /// Build images even if the cluster has them
     #[arg(long)]
     build: bool,
@@ -91,6 +101,10 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 impl UpArgs {
     pub(super) fn detached(dry_run: bool) -> Self {
         Self { detach: true, dry_run, ..Self::default() }
+    }
+
+    pub(super) fn waiting(seconds: u32) -> Self {
+        Self { wait: true, wait_timeout: Some(seconds), ..Self::default() }
     }
 
     fn renew(&self) -> Renew {
@@ -190,6 +204,7 @@ pub(super) async fn up(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
+    deployment.copies = args.copies;
     let mut translated = deployment.translate(args.renew(), client).await?;
     args.adjust(&mut translated.stack)?;
     warn(&translated, &deployment, out);
@@ -203,28 +218,93 @@ pub(super) async fn up(
         )
         .await;
     }
-    let Translated { mut stack, home, .. } = translated;
-    let names: Vec<_> = stack.jobs.iter().map(|job| job.service.clone()).collect();
-    let start = async {
-        let prerequisites = stack.prerequisites(&bounded_file)?;
-        local::prepare(&mut stack.jobs, args.builds(), client, out).await?;
-        orphans(&args, &deployment, client, out).await?;
-        let request = args.complete(stack.into_request(home, prerequisites));
-        send(
-            &deployment,
-            &request,
-            |report| report.done.map_or(Ok(()), |done| say(&report.name, report.job, done, out)),
-            client,
-            out,
-        )
-        .await
-    };
-    let exit = or_interrupt(start).await?;
+    let names: Vec<_> = translated.stack.jobs.iter().map(|job| job.service.clone()).collect();
+    let exit = or_interrupt(start(&args, translated, &mut deployment, client, out)).await?;
+    or_interrupt(verdict(&deployment, client, out)).await?;
     if args.detach || args.wait || exit != 0 {
         return Ok(exit);
     }
     deployment.refresh(client).await?;
     attend(&args, names, &deployment, client, out).await
+}
+
+pub(super) async fn start(
+    args: &UpArgs,
+    translated: Translated,
+    deployment: &mut Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    check_docker(&translated, deployment, out).await?;
+    let Translated { mut stack, home, .. } = translated;
+    let prerequisites = stack.prerequisites(&bounded_file)?;
+    local::prepare(&mut stack.jobs, args.builds(), client, out).await?;
+    edits::deliver(&args.edits, deployment, &stack, client, out).await?;
+    orphans(args, deployment, client, out).await?;
+    let request = args.complete(stack.into_request(home, prerequisites));
+    let (moves, _) = deployment.view.layout.plan(&request.parts);
+    if !moves.is_empty() && !deployment.view.jobs.is_empty() {
+        out.note("copying the project's data; the services that use it stop meanwhile");
+    }
+    let exit = send(
+        deployment,
+        &request,
+        |report| report.done.map_or(Ok(()), |done| say(&report.name, report.job, done, out)),
+        client,
+        out,
+    )
+    .await?;
+    // The history of a seeded volume does not move with its data, and starts again with this checkout.
+    if moves
+        .iter()
+        .any(|step| step.part.starts_with(FILES) && matches!(step.original, Original::Volume(_)))
+    {
+        deployment.refresh(client).await?;
+        let mut stack = deployment.translate(Renew::Nothing, client).await?.stack;
+        args.adjust(&mut stack)?;
+        edits::deliver(&EditArgs::default(), deployment, &stack, client, out).await?;
+    }
+    Ok(exit)
+}
+
+/// The agent does the same for the host's own daemon.
+pub(super) async fn check_docker(
+    Translated { stack, home, is_at_home }: &Translated,
+    deployment: &Deployment,
+    out: Output,
+) -> Result<(), Failed> {
+    if *is_at_home && let Some(docker) = Dockerd::of_user().await {
+        let specs = Vec::from_iter(stack.jobs.iter().map(|job| &job.spec));
+        let warnings = docker
+            .check(&deployment.view, home.directory.as_deref(), &specs, &stack.parts())
+            .await?;
+        warnings.iter().for_each(|warning| out.warn(&format!("warning: {warning}")));
+    }
+    Ok(())
+}
+
+/// For a project with several copies, it first waits for the other nodes to get its data and images.
+pub(super) async fn verdict(
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    let (began, ProjectSummary { name, namespace, .. }) =
+        (std::time::Instant::now(), &deployment.view.summary);
+    loop {
+        let mut all = client.get("/v1/projects").await?.parse::<ProjectList>()?.items.into_iter();
+        let Some(own) = all.find(|own| own.name == *name && own.namespace == *namespace) else {
+            return Ok(());
+        };
+        if own.copies <= Some(1)
+            || began.elapsed() > PROTECTED_WITHIN
+            || own.verdict.as_ref().is_none_or(|verdict| !verdict.pending)
+        {
+            show_verdict(name, own.verdict, out);
+            return Ok(());
+        }
+        tokio::time::sleep(2 * POLL_INTERVAL).await;
+    }
 }
 
 pub(super) fn warn(
@@ -233,6 +313,20 @@ pub(super) fn warn(
     out: Output,
 ) {
     stack.warnings.iter().for_each(|warning| out.warn(&format!("warning: {warning}")));
+    let paths = |is_wanted: fn(&LocalUse) -> bool| {
+        let all =
+            stack.jobs.iter().flat_map(|job| &job.local).filter(|mount| is_wanted(&mount.how));
+        starling_api::text::few(
+            BTreeSet::from_iter(all.map(|mount| mount.source.display().to_string()))
+                .into_iter()
+                .collect(),
+        )
+        .join(", ")
+    };
+    let replicated = paths(|how| matches!(how, LocalUse::Replicated { .. }));
+    if !replicated.is_empty() {
+        out.note(&format!("note: the live data of {replicated} is in the volume {}; `starling compose cp` and `exec` reach it", volume_name(&deployment.view.summary.name)));
+    }
     let note = |mount: &LocalMount| match &mount.how {
         LocalUse::Seeded(volume) if *is_at_home => Some(format!(
             "the data of {} is in the volume {volume}. To move it into the directory, run as root: {}",
@@ -243,11 +337,12 @@ pub(super) fn warn(
             )
         )),
         LocalUse::Bound | LocalUse::Live if !is_at_home => Some(format!(
-            "the project's home is {}, where its services mount the files of {}, not those of this checkout",
+            "the project's home is {}, where its services mount the files of {}, not those of this checkout; changes to {} are not applied there",
             deployment.view.summary.home_name.as_ref()?,
-            home.directory.as_deref().unwrap_or("their directory".as_ref()).display()
+            home.directory.as_deref().unwrap_or("their directory".as_ref()).display(),
+            paths(|how| matches!(how, LocalUse::Bound | LocalUse::Live))
         )),
-        LocalUse::Shipped if *is_at_home => Some(format!(
+        LocalUse::Shipped if *is_at_home && stack.copies <= Some(1) => Some(format!(
             "{} is a shipped copy; `up --force-recreate` mounts it in place",
             mount.source.display()
         )),
@@ -399,6 +494,7 @@ async fn plan(
     let request = ApplyRequest {
         specs: stack.jobs.into_iter().map(|it| it.spec).collect(),
         recreate: Some(recreate),
+        prerequisites: Prerequisites { volumes: stack.volumes, ..Prerequisites::default() },
         ..ApplyRequest::default()
     };
     show_plan(client.post("/v1/diff", &request, Patience::Unlimited).await?.parse()?, &notes, out)

@@ -219,7 +219,18 @@ fn show_report(report: ApplyReport, out: Output) -> Result<u8, Failed> {
             exit = first(exit, Failed::from(error).report(out.format.failures()));
         }
     }
+    show_verdict("this deployment", report.verdict, out);
     Ok(exit)
+}
+
+pub(crate) fn show_verdict(
+    subject: &str,
+    verdict: Option<starling_api::impact::Verdict>,
+    out: Output,
+) {
+    if let Some(verdict) = verdict.filter(|_| out.format == Format::Human) {
+        out.note(&format!("failover: {subject} {}", verdict.text));
+    }
 }
 
 pub(crate) fn say(name: &str, id: Option<JobId>, done: Done, out: Output) -> Result<(), Failed> {

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{BadContainer, absolute};
 
+/// Each node has its own, or none.
+pub const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
 /// Something else a container sees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -134,6 +137,11 @@ impl MountSpec {
             | Self::Share { options, .. }
             | Self::Tmpfs { options, .. } => *options,
         }
+    }
+
+    /// Whether it binds a path that ties the container to no node.
+    pub fn is_on_every_node(&self) -> bool {
+        matches!(self, Self::Bind { source, read_only, .. } if source == "/dev/null" || (*read_only && (TIME_ZONE_FILES.contains(&source.as_str()) || source.starts_with("/usr/share/zoneinfo"))))
     }
 
     /// Whether it is a volume without a name.

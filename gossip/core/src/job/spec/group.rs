@@ -141,6 +141,7 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
+            _ if self.project_volume().is_some() => super::PROJECT_VOLUME_VERSION,
             _ if self.has_mesos_options() => super::MESOS_VERSION,
             _ if self.tasks.iter().any(|task| task.pod.is_some()) => super::POD_VERSION,
             _ if self.mounts().any(|mount| matches!(mount, MountSpec::Share { .. })) => {
@@ -272,11 +273,17 @@ impl GroupSpec {
 
     /// The names of its volumes, each with whether it may be written to.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.mounts().filter_map(|it| match it {
-            MountSpec::Volume { name, .. } if name.is_empty() => None,
-            MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
-            MountSpec::Share { .. } | MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
-        })
+        self.mounts()
+            .filter_map(|it| match it {
+                MountSpec::Volume { name, .. } if name.is_empty() => None,
+                MountSpec::Volume { name, read_only, .. } => Some((name.as_str(), !read_only)),
+                MountSpec::Share { .. } | MountSpec::Bind { .. } | MountSpec::Tmpfs { .. } => None,
+            })
+            .chain(self.project_volume().map(|volume| (volume.name.as_str(), false)))
+    }
+
+    pub fn project_volume(&self) -> Option<&crate::container::ProjectVolume> {
+        self.tasks.iter().find_map(|task| task.run.container()?.project_volume.as_deref())
     }
 
     pub fn mounts(&self) -> impl Iterator<Item = &MountSpec> {

@@ -9,7 +9,14 @@ pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// `True` for the job of a `compose run`.
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
+/// Set on the jobs of a project with several copies.
+pub const FAILOVER_LABEL: &str = "starling.compose.failover";
+
 impl JobSpec {
+    pub fn wants_failover(&self) -> bool {
+        self.labels.contains_key(FAILOVER_LABEL)
+    }
+
     pub fn project(&self) -> Option<&str> {
         self.labels.get(PROJECT_LABEL).map(String::as_str)
     }

@@ -3,7 +3,7 @@
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = MESOS_VERSION;
+pub const SPEC_VERSION: u32 = PROJECT_VOLUME_VERSION;
 
 /// The first version, which every node reads.
 pub(super) const FIRST_VERSION: u32 = 1;
@@ -86,3 +86,6 @@ pub(super) const POD_VERSION: u32 = 24;
 /// The version that added fetched URIs, the order of replicas, patterns in constraints, and
 /// Marathon's ports, checks and backoff.
 pub(super) const MESOS_VERSION: u32 = 25;
+
+/// The version that added project volumes.
+pub(super) const PROJECT_VOLUME_VERSION: u32 = 26;

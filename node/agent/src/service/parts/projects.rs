@@ -6,14 +6,19 @@ use starling_api::deploy::{ApplyReport, ApplyRequest};
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
 };
+use starling_api::file::storage::Reservation;
 use starling_api::frameworks::docker::Record;
+use starling_api::impact::{Impact, ImpactQuery};
+use starling_api::volumes::VolumeReport;
 use starling_core::effect::Ack;
 use tokio::sync::mpsc;
 
 use crate::access::Principal;
+use crate::agent::stream::ByteStream;
 use crate::containers::Translate;
 use crate::error::ServiceError;
 use crate::service::Service;
+use crate::volumes::subtrees::Operation;
 
 impl Service {
     pub async fn diff(
@@ -57,6 +62,66 @@ impl Service {
     ) -> Result<ProjectView, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_project")?;
         self.parts.projects.inspect_project(principal, name).await
+    }
+
+    pub(crate) fn resume_conversions(&self, translate: Translate) {
+        let resumed =
+            Box::pin(crate::projects::conversion::resume(self.parts.projects.clone(), translate));
+        self.parts
+            .agent
+            .tasks
+            .spawn(self.parts.agent.stop.clone().run_until_cancelled_owned(resumed));
+    }
+
+    pub async fn impact(
+        &self,
+        principal: &Principal,
+        query: ImpactQuery,
+    ) -> Result<Impact, ServiceError> {
+        principal.authorize(Role::Viewer, "impact")?;
+        self.parts.projects.impact(principal, query).await
+    }
+
+    pub async fn reserve_project_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        wanted: Reservation,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "reserve_project_volume")?;
+        self.parts.projects.reserve_project_volume(principal, name, wanted).await
+    }
+
+    /// What a volume has received from checkouts, as JSON.
+    pub async fn list_edits(
+        &self,
+        principal: &Principal,
+        volume: &str,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize(Role::Deployer, "list_edits")?;
+        self.parts.volumes.tree(principal, volume).await?.run(Operation::History).await
+    }
+
+    /// Returns a report, as JSON.
+    pub async fn deliver_edits(
+        &self,
+        principal: &Principal,
+        volume: &str,
+        is_check: bool,
+        archive: ByteStream,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize(Role::Deployer, "deliver_edits")?;
+        let report = self
+            .parts
+            .volumes
+            .tree(principal, volume)
+            .await?
+            .send(Operation::Deliver { is_check }, archive)
+            .await?;
+        if !is_check {
+            self.parts.agent.audit(principal, "deliver_edits", volume);
+        }
+        Ok(report)
     }
 
     pub async fn project_home(

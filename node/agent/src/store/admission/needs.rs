@@ -338,6 +338,7 @@ impl Needs<'_> {
             provided,
             live_paths,
             tmpfs_volumes,
+            project_volume,
             cap_add,
             // `needs_trust` covers this.
             trust: _,
@@ -406,6 +407,9 @@ impl Needs<'_> {
                 self.all.push(Need::Port(Port { number: host, udp }));
             }
         }
+        self.all.extend(
+            project_volume.iter().flat_map(|volume| Need::volume(self.namespace, &volume.name)),
+        );
         mounts.iter().for_each(|mount| self.mount(mount));
         for ProvidedMount { source, target: _, read_only: _ } in provided {
             match source {

@@ -17,6 +17,8 @@ const ADDED_VALUES_MAX: usize = 200_000;
 
 /// Marks a bind mount whose source is a path of the machine that the file is on.
 pub(super) const LOCAL: &str = "x-local";
+/// Marks a bind mount whose source starts with `~`.
+pub(super) const IN_HOME: &str = "x-home";
 
 type Convert = fn(&Value) -> Result<Value, String>;
 

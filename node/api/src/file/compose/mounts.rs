@@ -1,13 +1,13 @@
 //! Translates a service's volumes, and decides how each path of the project gets to the node.
 //!
-//! Invariant: a writable path keeps the storage that it was first deployed with.
+//! Invariant: a writable path keeps its storage, unless a conversion copies it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use gossip_core::container::{
     ApiAccess, ContainerSpec, ImageSpec, LivePaths, MountOptions, MountSpec, Provided,
-    ProvidedMount,
+    ProvidedMount, TIME_ZONE_FILES,
 };
 use gossip_core::id::ContentHash;
 use gossip_core::spec::JobSpec;
@@ -15,11 +15,13 @@ use serde_json::Value;
 
 use super::Site;
 use super::canonical::LOCAL;
+use super::copies::{opts_out, overlap};
 use super::items;
 use super::keys::Keys;
-use super::placement::Spread;
+use super::placement::{Spread, Tie};
 use super::service::Rules;
-use crate::file::project::ProjectJob;
+use crate::file::project::{ProjectJob, ProjectTask};
+use crate::file::storage::{self, Part, Parts};
 use crate::file::volume_options;
 use crate::job::mounts;
 use crate::types::Complaint;
@@ -30,6 +32,8 @@ pub struct LocalMount {
     pub source: PathBuf,
     pub target: String,
     pub how: LocalUse,
+    /// The volume that gets its edits, and its path there.
+    pub delivery: Option<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +44,10 @@ pub enum LocalUse {
     Live,
     /// Mounted as it is, so the service stays on the node that has it.
     Bound,
-    /// Copied into this volume when that is created, and never again.
+    /// Copied into this volume.
     Seeded(String),
+    /// Copied into the project volume.
+    Replicated { is_new: bool },
 }
 
 impl LocalMount {
@@ -55,16 +61,17 @@ impl LocalMount {
             LocalUse::Bound => {
                 "is mounted in place, which keeps the service on that node".to_owned()
             }
-            LocalUse::Seeded(volume) => format!(
-                "seeds the volume {volume} once; later changes on either side are not copied"
-            ),
+            LocalUse::Seeded(volume) => {
+                format!("seeds the volume {volume}, which has the live data; edits are delivered")
+            }
+            LocalUse::Replicated { .. } => {
+                "is copied into the project volume, which has the live data; edits are delivered"
+                    .to_owned()
+            }
         };
         format!("{}: {} {how}", self.target, self.source.display())
     }
 }
-
-/// Every node has these, so they do not keep replicas from spreading.
-const COMMON: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/dev/null"];
 
 #[derive(Default)]
 pub(super) struct Mounts {
@@ -75,6 +82,12 @@ pub(super) struct Mounts {
     /// The shipped paths that the home node has too.
     originals: Vec<Original>,
     pub(super) local: Vec<LocalMount>,
+    pub(super) parts: Parts,
+    pub(super) unreplicated: BTreeSet<String>,
+    /// What it mounts of the project volume.
+    inside: Vec<(String, MountSpec)>,
+    /// Whether it runs beside the project volume in any case.
+    follows: bool,
 }
 
 struct Original {
@@ -107,7 +120,13 @@ impl Mounts {
             if mount["volume"].get("subpath").is_some() {
                 return Err(keys.fail("volumes", "volume subpaths are not supported"));
             }
-            let spec = plain(keys, mount).map_err(|why| keys.fail("volumes", &why))?;
+            let mut spec = plain(keys, mount).map_err(|why| keys.fail("volumes", &why))?;
+            if opts_out(mount).map_err(|why| keys.fail("volumes", &why))? && site.copies > 1 {
+                all.unreplicated.insert(spec.target().to_owned());
+            }
+            if let MountSpec::Bind { source, read_only, .. } = &mut spec {
+                *read_only |= site.copies > 1 && TIME_ZONE_FILES.contains(&source.as_str());
+            }
             match &spec {
                 MountSpec::Bind { source, target, .. } if ApiAccess::is_socket(source) => {
                     let access = docker_access.as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
@@ -122,7 +141,21 @@ impl Mounts {
                     if mount[LOCAL] == true
                         || Path::new(source).starts_with(&project.directory) =>
                 {
-                    all.add_local(keys, (site, deployed), spec)
+                    let part = project.file_part(mount, source.as_ref());
+                    all.add_local(keys, (site, deployed), spec, part)?
+                }
+                MountSpec::Volume { name, .. } if !name.is_empty() => {
+                    let (part, is_inside) = (
+                        storage::volume_part(name),
+                        project.replicates(site, mount["source"].as_str().unwrap_or_default()),
+                    );
+                    all.note_part(
+                        site,
+                        &part,
+                        is_inside,
+                        Some(storage::Original::Volume(name.clone())),
+                    );
+                    if is_inside { all.inside.push((part, spec)) } else { all.mounts.push(spec) }
                 }
                 MountSpec::Tmpfs { target, .. } if mount["type"] == "volume" => {
                     all.tmpfs_volumes.insert(
@@ -153,15 +186,30 @@ impl Mounts {
         self.provided.push(ProvidedMount { target: target.to_owned(), read_only: true, source });
     }
 
+    fn note_part(
+        &mut self,
+        site: &Site<'_>,
+        part: &str,
+        is_inside: bool,
+        original: Option<storage::Original>,
+    ) {
+        if is_inside || site.layout.has(part) || !site.layout.inside_below(part).is_empty() {
+            self.parts.insert(part.to_owned(), Part { is_inside, original });
+        }
+    }
+
     /// Adds the bind mount of a path of the project.
     fn add_local(
         &mut self,
         keys: &mut Keys<'_>,
         (site, deployed): (&Site<'_>, Option<&ProjectJob>),
         spec: MountSpec,
-    ) {
-        let MountSpec::Bind { source, target, read_only, options } = spec else { return };
-        let (project, path) = (keys.project, PathBuf::from(source));
+        part: Option<String>,
+    ) -> Result<(), Complaint> {
+        let MountSpec::Bind { source, target, read_only, options } = spec.clone() else {
+            return Ok(());
+        };
+        let (project, path) = (keys.project, PathBuf::from(&source));
         let volume = seed_volume(&project.name, &project.directory, &path);
         let bound =
             deployed.filter(|_| site.keeps_placement).and_then(|job| bound_at(&job.spec, &target));
@@ -169,10 +217,10 @@ impl Mounts {
         let kept = bound
             .clone()
             .filter(|(node, _)| site.home.directory.is_none() || *node != site.home.node);
-        let original = kept
-            .map(|(_, source)| source)
-            .or_else(|| site.home.path_for(&project.directory, &path, site.paths));
-        let bind = original.map(|source| MountSpec::Bind {
+        let original = kept.or_else(|| {
+            Some((site.home.node, site.home.path_for(&project.directory, &path, site.paths)?))
+        });
+        let bind = original.clone().map(|(_, source)| MountSpec::Bind {
             source,
             target: target.clone(),
             read_only,
@@ -181,18 +229,27 @@ impl Mounts {
         // Another service may write what this one reads, so both must get the same storage.
         let is_written = !read_only || project.written.contains(&path);
         let is_seeded = bound.is_none() && site.volumes.contains(&volume);
+        let is_shared = project.written.iter().any(|written| overlap(written, &path));
+        let is_inside = part.as_ref().is_some_and(|part| site.layout.has(part));
+        let wanted = part.clone().filter(|_| project.replicates(site, &source));
+        let deployed_copy =
+            deployed.and_then(|job| kept_copy(site, job, &target, (site.inspect)(&path).is_none()));
         let how = match bind {
-            _ if is_written && is_seeded => LocalUse::Seeded(volume),
+            _ if wanted.is_some()
+                && (is_shared
+                    || is_inside
+                    || (deployed_copy.is_none() && !(site.can_ship)(&path))) =>
+            {
+                LocalUse::Replicated { is_new: !is_inside }
+            }
+            _ if wanted.is_some() => LocalUse::Shipped,
+            _ if is_written && is_seeded => LocalUse::Seeded(volume.clone()),
             Some(bind) if is_written => {
                 self.mounts.push(bind);
                 LocalUse::Bound
             }
             Some(bind) => {
-                let is_needed = bound.is_some()
-                    || project
-                        .written
-                        .iter()
-                        .any(|written| written.starts_with(&path) || path.starts_with(written));
+                let is_needed = bound.is_some() || is_shared;
                 self.originals.push(Original { at: self.local.len(), bind, is_needed });
                 LocalUse::Shipped
             }
@@ -207,7 +264,7 @@ impl Mounts {
                 );
                 LocalUse::Shipped
             }
-            None => LocalUse::Seeded(volume),
+            None => LocalUse::Seeded(volume.clone()),
         };
         if let LocalUse::Seeded(name) = &how {
             let options =
@@ -227,9 +284,40 @@ impl Mounts {
                 .filter(char::is_ascii_graphic)
                 .take(100)
                 .collect();
-            self.provide(&target, Provided::Files(ImageSpec::named(format!("./{name}"))));
+            self.provide(
+                &target,
+                deployed_copy.unwrap_or(Provided::Files(ImageSpec::named(format!("./{name}")))),
+            );
         }
-        self.local.push(LocalMount { source: path, target, how });
+        let is_replicated = matches!(how, LocalUse::Replicated { .. });
+        // A path that the home node has never mounted comes from the caller's checkout.
+        let has_data = |(_, source): &(_, String)| match is_replicated {
+            true => {
+                site.is_at_home
+                    || site.paths.iter().any(|used| overlap(used.as_ref(), source.as_ref()))
+            }
+            false => is_written,
+        };
+        let has_seed = matches!(how, LocalUse::Seeded(_)) || (is_replicated && is_seeded);
+        let outside = match has_seed {
+            true => Some(storage::Original::Volume(volume.clone())),
+            false => original
+                .filter(has_data)
+                .map(|(node, source)| storage::Original::Path(node, source.into())),
+        };
+        let mut delivery = has_seed.then(|| (volume, String::new()));
+        if let Some(part) = part {
+            if is_inside || (is_replicated && outside.is_none()) {
+                delivery = Some((storage::volume_name(&project.name), part.clone()));
+            }
+            self.note_part(site, &part, is_replicated, outside);
+            if is_replicated {
+                project.check_separate(&path).map_err(|why| keys.fail("volumes", &why))?;
+                self.inside.push((part, spec));
+            }
+        }
+        self.local.push(LocalMount { source: path, target, how, delivery });
+        Ok(())
     }
 
     /// Returns whether the service stays on one node. It then needs no copies of that node's files.
@@ -238,13 +326,14 @@ impl Mounts {
         site: &Site<'_>,
         rules: Rules,
         spread: Spread,
-        uses_machine: bool,
+        tie: Tie,
     ) -> bool {
-        let is_own = |source: &str| spread == Spread::No || !COMMON.contains(&source);
+        let is_own = |source: &str| spread == Spread::No || !TIME_ZONE_FILES.contains(&source);
+        let uses_machine = tie == Tie::Machine || (tie == Tie::Home && site.copies == 1);
         let has_host_path = self
             .mounts
             .iter()
-            .any(|mount| matches!(mount, MountSpec::Bind { source, .. } if is_own(source)));
+            .any(|mount| matches!(mount, MountSpec::Bind { source, .. } if is_own(source) && !mount.is_on_every_node()));
         let needs_original = |own: &Original| {
             let path = &self.local[own.at].source;
             own.is_needed
@@ -253,7 +342,7 @@ impl Mounts {
         };
         // Constraints choose among nodes that all have a host path, but only one has the project's files.
         let is_bound = self.local.iter().any(|mount| mount.how == LocalUse::Bound)
-            || !self.tmpfs_volumes.is_empty();
+            || (site.copies == 1 && !self.tmpfs_volumes.is_empty());
         let is_pinned = match spread {
             Spread::Global => false,
             Spread::Constrained => is_bound,
@@ -264,6 +353,13 @@ impl Mounts {
                     || self.originals.iter().any(needs_original)
             }
         };
+        // A service that cannot move must not hold the others back.
+        let has_own_volume = self.mounts.iter().any(|mount| matches!(mount, MountSpec::Volume { name, target, .. } if !name.is_empty() || self.unreplicated.contains(target)));
+        let needs_home = (tie == Tie::Home && spread <= Spread::Replicas)
+            || (!self.tmpfs_volumes.is_empty() && spread != Spread::Global);
+        self.follows = site.copies > 1
+            && !is_pinned
+            && (needs_home || (spread == Spread::No && !has_own_volume));
         for Original { at, bind, .. } in
             self.originals.drain(..).filter(|_| rules == Rules::Current)
         {
@@ -283,8 +379,14 @@ impl Mounts {
         is_pinned
     }
 
-    pub(super) fn add_to(&mut self, container: &mut ContainerSpec) {
+    pub(super) fn add_to(&mut self, container: &mut ContainerSpec, project_volume: &str) {
         container.mounts.append(&mut self.mounts);
+        if self.follows {
+            container.follow(project_volume);
+        }
+        self.inside
+            .drain(..)
+            .for_each(|(part, mount)| container.mount_path(project_volume, part, &mount));
         container.provided.append(&mut self.provided);
         container.tmpfs_volumes.append(&mut self.tmpfs_volumes);
         container.live_paths = self.live.take();
@@ -308,6 +410,30 @@ fn declared(keys: &mut Keys<'_>) -> Result<Vec<Value>, Complaint> {
         }
     }
     Ok(volumes)
+}
+
+/// The shipped copy that a service keeps, because the caller's files are missing or are not those that it
+/// runs with. A failover would otherwise change its files.
+fn kept_copy(
+    site: &Site<'_>,
+    job: &ProjectJob,
+    target: &str,
+    is_missing: bool,
+) -> Option<Provided> {
+    let container = job.spec.groups.first()?.tasks.first()?.run.container()?;
+    let reads_original = |task: &ProjectTask| {
+        task.view.state.is_alive() && !task.shipped.iter().any(|copy| copy == target)
+    };
+    let is_kept = if site.copies > 1 {
+        is_missing
+    } else {
+        !site.is_at_home && site.keeps_placement && job.tasks.iter().any(reads_original)
+    };
+    let copy = container
+        .provided
+        .iter()
+        .find(|mount| mount.target == target && matches!(mount.source, Provided::Files(_)));
+    copy.filter(|_| is_kept).map(|mount| mount.source.clone())
 }
 
 /// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.

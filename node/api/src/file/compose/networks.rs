@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 
 use super::canonical::text;
 use super::keys::Keys;
+use super::placement::Tie;
 use super::{entries, items};
 use crate::types::Complaint;
 
-/// Returns whether it uses the network or an address of its machine.
 pub(super) fn translate(
     keys: &mut Keys<'_>,
     service: &str,
     replicas: u64,
-) -> Result<bool, Complaint> {
+) -> Result<Tie, Complaint> {
     let project = keys.project;
     let mode = keys.text("network_mode").filter(|it| it != "bridge" && it != "default");
     if mode.is_some() && entries(&keys.left["networks"]).next().is_some() {
@@ -30,7 +30,7 @@ pub(super) fn translate(
             keys.warn("ports", "ports have no effect with this network_mode");
         }
         keys.set("network_mode", "network", json!(shared.as_ref().unwrap_or(&mode)));
-        return Ok(mode == "host");
+        return Ok(if mode == "host" { Tie::Home } else { Tie::None });
     }
     let links = project
         .services()
@@ -42,10 +42,12 @@ pub(super) fn translate(
         .chain([service.to_owned()])
         .filter(|name| name.split('.').all(|label| label.len() <= 63))
         .for_each(|it| keys.push("container_name", "network_alias", it));
-    let mut is_pinned = false;
+    let mut tie = Tie::None;
     for (name, settings) in entries(&keys.take("networks")) {
         keys.push("networks", "network", project.resource_name("networks", name));
-        is_pinned |= settings["ipv4_address"].is_string();
+        if settings["ipv4_address"].is_string() {
+            tie = Tie::Home;
+        }
         keys.warn_of_others(&format!("networks.{name}"), settings, "aliases ipv4_address");
     }
     let is_single = replicas == 1 && keys.fields.get("global").is_none();
@@ -66,8 +68,12 @@ pub(super) fn translate(
                 format!("published={published},target={target},protocol={protocol}")
             }
             (address, published) => {
-                is_pinned |=
-                    is_single || address.is_some_and(|address| !address.starts_with("127."));
+                tie = tie.max(match address.filter(|address| !address.starts_with("127.")) {
+                    Some("::1") => Tie::Home,
+                    Some(_) => Tie::Machine,
+                    None if is_single => Tie::Home,
+                    None => Tie::None,
+                });
                 let address = address.map_or(String::new(), |it| {
                     if it.contains(':') { format!("[{it}]:") } else { format!("{it}:") }
                 });
@@ -76,7 +82,7 @@ pub(super) fn translate(
         };
         keys.push("ports", "publish", value);
     }
-    Ok(is_pinned)
+    Ok(tie)
 }
 
 /// Adds what holds on single networks. `given` is the service's `networks`.

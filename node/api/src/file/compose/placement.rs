@@ -53,6 +53,25 @@ impl Spread {
     }
 }
 
+/// What a service needs of its host, apart from paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tie {
+    None,
+    /// Any host that runs the rest of the project will do.
+    Home,
+    Machine,
+}
+
+impl Tie {
+    pub(super) fn of(fields: &Map<String, Value>) -> Self {
+        match () {
+            () if fields.contains_key("device") => Self::Machine,
+            () if uses_machine(fields) => Self::Home,
+            () => Self::None,
+        }
+    }
+}
+
 /// Whether the job request names a device, a namespace or the address of its machine.
 pub fn uses_machine(fields: &Map<String, Value>) -> bool {
     let hosts = fields.get("add_host").into_iter().flat_map(items);
@@ -97,7 +116,9 @@ pub(super) fn place(job: &mut StackJob, spread: Spread, site: &Site<'_>) {
     let node = kept.unwrap_or(site.home.node);
     if job.is_pinned {
         pin(job, node);
-    } else if spread == Spread::No {
+    } else if spread == Spread::No
+        && job.spec.groups.iter().all(|group| group.project_volume().is_none())
+    {
         job.spec.groups.iter_mut().for_each(|group| group.prefers = Some(node));
     }
 }

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use gossip_core::container::ContainerSpec;
 use gossip_core::health::{HealthSpec, HealthTest};
-use gossip_core::spec::{JobKind, JobSpec, OnLoss, PROJECT_LABEL, Program, SERVICE_LABEL};
+use gossip_core::spec::{
+    FAILOVER_LABEL, JobKind, JobSpec, OnLoss, PROJECT_LABEL, Program, SERVICE_LABEL,
+};
 use serde_json::{Value, json};
 
 use super::canonical::{milliseconds, text};
 use super::keys::Keys;
 use super::mounts::Mounts;
-use super::placement::{self, Spread};
+use super::placement::{self, Spread, Tie};
 use super::{Site, StackJob, entries, items, networks, objects};
 use crate::file::project::{Condition, DEPENDS_ON_LABEL, ProjectJob, inherited_volumes};
 use crate::frameworks::health_check::HealthCheck;
@@ -73,7 +75,8 @@ pub(super) fn job(
     // A job that is deployed already must not change, or it would run again.
     let forbids_retries = keys.left["deploy"]["restart_policy"]["condition"] == "none"
         && deployed.is_none_or(|old| old.spec.runs_once());
-    let may_rerun = keys.left["deploy"]["mode"] == "replicated-job" && !forbids_retries;
+    let may_rerun =
+        (keys.left["deploy"]["mode"] == "replicated-job" || site.copies > 1) && !forbids_retries;
     let (project, mut extension) = (keys.project, keys.take("x-starling"));
     let (name, is_process) = (project.job_name(service), extension["exec"] == true);
     let docker_access =
@@ -92,7 +95,7 @@ pub(super) fn job(
         .iter_mut()
         .for_each(|it| (it.always, it.platform) = (policy == "build", platform.clone()));
     let replicas = lifecycle(keys, extension.get("cron").is_some())?;
-    let mut uses_machine = false;
+    let mut tie = Tie::None;
     if !is_process {
         keys.set("image", "image", json!(image));
         keys.set("platform", "platform", json!(platform));
@@ -101,7 +104,7 @@ pub(super) fn job(
             "pull",
             if build.is_some() || policy == "build" { Value::Null } else { policy },
         );
-        uses_machine = networks::translate(keys, service, replicas)?;
+        tie = networks::translate(keys, service, replicas)?;
     }
     process(keys, service);
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
@@ -115,8 +118,7 @@ pub(super) fn job(
 
     let spread = Spread::of(&keys.fields);
     let mut mounts = Mounts::of(keys, (site, deployed), &docker_access)?;
-    let is_pinned =
-        mounts.settle(site, rules, spread, uses_machine || placement::uses_machine(&keys.fields));
+    let is_pinned = mounts.settle(site, rules, spread, tie.max(Tie::of(&keys.fields)));
     let request = JobRequest::from_fields(&keys.fields).map_err(|error| {
         keys.fail(keys.origins.get(&error.field).map_or("", String::as_str), &error.reason)
     })?;
@@ -139,7 +141,7 @@ pub(super) fn job(
         match &mut task.run {
             Program::Container(it) => {
                 it.entrypoint = words;
-                mounts.add_to(it);
+                mounts.add_to(it, &crate::file::storage::volume_name(&project.name));
                 networks::add_endpoints(keys, &endpoints, &mut it.networking)?;
                 if let Some(old) = deployed.filter(|_| replicas == 1) {
                     inherit_volumes(&old.spec, it);
@@ -154,6 +156,8 @@ pub(super) fn job(
         dependencies: dependencies(keys)?,
         build,
         local: mounts.local,
+        parts: mounts.parts,
+        unreplicated: mounts.unreplicated,
         is_pinned,
     };
     if let Some(old) = deployed.filter(|_| rules == Rules::Released) {
@@ -161,6 +165,9 @@ pub(super) fn job(
     } else {
         job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
         placement::place(&mut job, spread, site);
+        job.spec
+            .labels
+            .extend((site.copies > 1).then(|| (FAILOVER_LABEL.to_owned(), "true".to_owned())));
         if !may_rerun
             && !["on_loss", "rerun", "reschedule", "heal"]
                 .iter()

@@ -1,11 +1,12 @@
 //! What a translation knows of the cluster and of the caller's machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use gossip_core::object_ref::FileAccess;
 
 use crate::file::project::{Home, ProjectJob};
+use crate::file::storage::Layout;
 use crate::job::Check;
 
 #[derive(Clone, Copy)]
@@ -27,6 +28,8 @@ pub struct Site<'a> {
     pub volumes: &'a BTreeSet<String>,
     /// The host paths that the project mounts, or has written.
     pub paths: &'a BTreeSet<String>,
+    pub copies: u8,
+    pub layout: &'a Layout,
     pub check: Check,
 }
 
@@ -40,6 +43,7 @@ impl<'a> Site<'a> {
     /// A new project, for a caller without files.
     pub fn new(namespace: &'a str, home: &'a Home, check: Check) -> Self {
         static NONE: BTreeSet<String> = BTreeSet::new();
+        static PLAIN: Layout = Layout(BTreeMap::new());
         Self {
             namespace,
             home,
@@ -51,6 +55,8 @@ impl<'a> Site<'a> {
             deployed: &[],
             volumes: &NONE,
             paths: &NONE,
+            copies: 1,
+            layout: &PLAIN,
             check,
         }
     }

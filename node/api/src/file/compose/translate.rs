@@ -2,7 +2,7 @@
 //!
 //! A service becomes the job `PROJECT-SERVICE`, with its own name as a network alias.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use gossip_core::id::ContentHash;
@@ -22,6 +22,7 @@ use crate::file::project::{
     start_order,
 };
 use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
+use crate::file::storage::Parts;
 use crate::network::CreateNetwork;
 use crate::objects::{Base64, CreateObject, check_size};
 use crate::types::Complaint;
@@ -31,7 +32,7 @@ const JOB_NAME_MAX: usize = 63;
 pub(super) const OBJECT_NAME_MAX: usize = 64;
 
 /// A longer name ends in a hash of all of it.
-pub(super) fn shortened(name: &str, most: usize) -> String {
+pub(crate) fn shortened(name: &str, most: usize) -> String {
     if name.len() <= most {
         return name.to_owned();
     }
@@ -43,6 +44,10 @@ pub(super) fn shortened(name: &str, most: usize) -> String {
 pub struct Stack {
     pub networks: Vec<CreateNetwork>,
     pub volumes: Vec<NeededVolume>,
+    /// The names of the volumes that are in the project volume instead, by their keys.
+    pub replicated: BTreeMap<String, String>,
+    /// `None` for an agent that knows no project volumes.
+    pub copies: Option<u8>,
     pub objects: Vec<StackObject>,
     pub profiles: ProfileNeeds,
     /// Each comes after those that it depends on.
@@ -77,6 +82,9 @@ pub struct StackJob {
     pub dependencies: BTreeMap<String, Condition>,
     pub build: Option<Build>,
     pub local: Vec<LocalMount>,
+    pub parts: Parts,
+    /// The targets of its mounts that opt out of the project volume.
+    pub unreplicated: BTreeSet<String>,
     /// Whether it stays on one node.
     pub is_pinned: bool,
 }
@@ -146,8 +154,9 @@ impl Project {
             let mut keys = Keys::new(self, format!("services.{name}"), value);
             Ok((service::job(&mut keys, name, site, rules)?, keys.finish()?))
         };
-        let old = ProjectJob::current(site.deployed, name)
-            .filter(|old| site.keeps_released && !old.is_removed && is_released(&old.spec));
+        let old = ProjectJob::current(site.deployed, name).filter(|old| {
+            site.keeps_released && site.copies == 1 && !old.is_removed && is_released(&old.spec)
+        });
         // Where it could not bind a writable file, it shipped that as it did for a remote caller.
         let remote = Site { home: &Home { directory: None, ..site.home.clone() }, ..*site };
         let unchanged = old.and_then(|old| {
@@ -164,7 +173,7 @@ impl Project {
     pub fn translate(&self, site: &Site<'_>) -> Result<Stack, Complaint> {
         let profiles =
             ProfileNeeds { namespace: site.namespace.to_owned(), ..self.profile_needs.clone() };
-        let mut stack = Stack { profiles, ..Stack::default() };
+        let mut stack = Stack { profiles, copies: Some(site.copies), ..Stack::default() };
         self.resources(site, &mut stack)?;
         let mut left = BTreeMap::new();
         for (name, value) in self.services() {
@@ -208,6 +217,10 @@ impl Project {
                             false,
                         )
                         .map_err(|why| keys.fail("driver_opts", &why))?;
+                    }
+                    "volumes" if self.replicates(site, key) => {
+                        labels.clear();
+                        stack.replicated.insert(key.clone(), name);
                     }
                     "volumes" => {
                         labels.extend([
@@ -344,7 +357,10 @@ impl Stack {
     /// Refuses what an agent cannot do for a file that it got as text.
     pub fn check_self_contained(&self) -> Result<(), Complaint> {
         let needs_files = |job: &&StackJob| {
-            job.build.is_some() || job.local.iter().any(|mount| mount.how != LocalUse::Bound)
+            job.build.is_some()
+                || job.local.iter().any(|mount| {
+                    !matches!(mount.how, LocalUse::Bound | LocalUse::Replicated { is_new: false })
+                })
         };
         let Some(job) = self.jobs.iter().find(needs_files) else { return Ok(()) };
         let why = format!(
@@ -352,6 +368,10 @@ impl Stack {
             job.service
         );
         Err(invalid(why).hint("use `starling compose up`"))
+    }
+
+    pub fn parts(&self) -> Parts {
+        self.jobs.iter().flat_map(|job| job.parts.clone()).collect()
     }
 
     /// The request that starts all of its jobs, and replaces those that have changed.
@@ -364,9 +384,11 @@ impl Stack {
                     dependencies: job.dependencies,
                     replace: Replace::Changed,
                     until: Condition::Started,
+                    unreplicated: job.unreplicated,
                 },
             )
         };
+        let parts = self.parts();
         let services = self.jobs.into_iter().map(request).collect();
         UpRequest {
             home,
@@ -376,6 +398,8 @@ impl Stack {
             profiles: self.profiles,
             wait_timeout_s: None,
             stop_timeout_s: None,
+            copies: self.copies,
+            parts,
         }
     }
 }

@@ -105,7 +105,7 @@ fn free_disk(cluster: &Cluster, node: &NodeId) -> Option<u64> {
 }
 
 /// Whether a node that has no copy of the volume may get one.
-fn accepts_copy(cluster: &Cluster, node: &NodeId, mirror: &Mirror) -> bool {
+pub(crate) fn accepts_copy(cluster: &Cluster, node: &NodeId, mirror: &Mirror) -> bool {
     let card = cluster.state().node(node).filter(|_| !cluster.is_lost(node));
     let needed = gossip_core::mirror::disk_bytes(mirror.replication.size) + RESERVE_BYTES;
     card.is_some_and(|card| card.mirror_port.is_some() && !card.witness && card.emptied.is_none())
@@ -207,9 +207,11 @@ impl<'a> Companions<'a> {
     }
 
     /// Whether a node has free capacity for the replicas of the services that it does not run yet.
-    fn fit(&self, view: View<'_>, node: &NodeId) -> bool {
-        let services =
-            self.users.iter().filter(|(_, spec, _)| spec.kind == JobKind::Service && !spec.global);
+    pub(crate) fn fit(&self, view: View<'_>, node: &NodeId) -> bool {
+        let services = self.users.iter().filter(|(_, spec, _)| {
+            (spec.kind == JobKind::Service || (spec.wants_failover() && spec.schedule.is_none()))
+                && !spec.global
+        });
         // A job is listed once for each of its volumes.
         let groups =
             BTreeMap::from_iter(services.map(|(job, _, group)| ((*job, &group.name), *group)));

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use starling_api::deploy::{ApplyReport, JobReport};
+use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport};
 use starling_api::file::difference::Difference;
-use starling_api::file::resources::NeededVolume;
+use starling_api::file::resources::{NeededVolume, Prerequisites};
 use starling_api::types::Complaint;
 use starling_core::view::Listing;
 use starling_core::view::volume_views::VolumeView;
@@ -16,8 +16,8 @@ use crate::cli::errors::Failed;
 use crate::cli::job::deploy::{read, read_jobs, send_text};
 use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
-use crate::client::Client;
 use crate::client::jobs::{FileMode, send_file};
+use crate::client::{Client, Patience};
 
 /// The flags of `plan`.
 #[derive(Args, Clone, Debug)]
@@ -57,9 +57,19 @@ pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Re
         send_text(text, "/v1/diff", client).await?
     } else {
         let jobs = read_jobs(&args.file, &text, client, out)?;
-        warn_of_conversions(&starling_api::file::volumes(&text, &jobs)?, client, out).await?;
+        let volumes = starling_api::file::volumes(&text, &jobs)?;
+        warn_of_conversions(&volumes, client, out).await?;
         let specs = jobs.into_iter().map(|job| job.spec).collect();
-        send_file(specs, FileMode::Diff, client).await?
+        if volumes.is_empty() {
+            send_file(specs, FileMode::Diff, client).await?
+        } else {
+            let request = ApplyRequest {
+                specs,
+                prerequisites: Prerequisites { volumes, ..Prerequisites::default() },
+                ..ApplyRequest::default()
+            };
+            client.post("/v1/diff", &request, Patience::Unlimited).await?.parse()?
+        }
     };
     show_plan(report, &BTreeMap::new(), out)
 }
@@ -78,6 +88,7 @@ pub(crate) fn show_plan(
             exit = first(exit, failed.report_one(out.format.failures())?);
         }
     }
+    super::show_verdict("this deployment", report.verdict, out);
     Ok(exit)
 }
 

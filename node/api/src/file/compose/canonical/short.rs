@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::scalars::{boolean, text};
-use super::{LOCAL, default, mapping};
+use super::{IN_HOME, LOCAL, default, mapping};
 use crate::file::compose::{entries, items};
 
 /// How many ports one service may publish, with ranges expanded.
@@ -187,7 +187,12 @@ pub(super) fn volume(value: &Value, absolute: &dyn Fn(&str) -> String) -> Result
     }
     let source =
         mount["source"].as_str().filter(|it| mount["type"] == "bind" && !it.starts_with('/'));
-    if let Some(source) = source.map(absolute) {
+    if let Some((source, is_in_home)) =
+        source.map(|source| (absolute(source), source.starts_with('~')))
+    {
+        if is_in_home {
+            mount[IN_HOME] = true.into();
+        }
         (mount["source"], mount[LOCAL]) = (source.into(), true.into());
     }
     let target = mount["target"].as_str().ok_or("a mount needs a target")?;

@@ -1,0 +1,404 @@
+//! Moves a project's data to where an `up` expects it: stop its users, copy, commit.
+//!
+//! The commit is one write of the project's layout. Before it the old places are live, and after it the
+//! new. The `up` stays on this node's disk until it has ended, and is repeated after a crash.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+use gossip_core::spec::JobSpec;
+use serde::{Deserialize, Serialize};
+use starling_api::file::project::{ProjectRecord, Replace, UpRequest};
+use starling_api::file::storage::{self, Layout, Move, Original, Reservation};
+use starling_api::types::Complaint;
+use starling_api::volumes::replication::ReplicationRequest;
+
+use super::actions::Operator;
+use super::inventory::{Member, ProjectName};
+use super::transfer::{Transfer, failed};
+use super::{Projects, storage::mounts_part};
+use crate::access::Principal;
+use crate::containers::Translate;
+use crate::error::validation::bad;
+use crate::error::{Gone, ServiceError};
+use crate::store::Reader;
+
+/// Below the data directory.
+const UNFINISHED: &str = "conversions";
+/// After a start, the members first report what has happened since.
+const RESUME_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Conversion {
+    id: u32,
+    pub(super) principal: Principal,
+    pub(super) project: ProjectName,
+    pub(super) request: UpRequest,
+    /// The names of the running members that it stops.
+    users: Vec<String>,
+    former_copies: Option<u8>,
+}
+
+fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
+    let is_own = |(_, service)| storage::is_within(part, &storage::service_part(service));
+    mounts_part(spec, part)
+        || spec.project_service().is_some_and(is_own)
+        || match original {
+            Original::Volume(name) => {
+                spec.groups.iter().flat_map(|group| group.volumes()).any(|(own, _)| own == name)
+            }
+            Original::Path(node, path) => {
+                spec.groups.iter().all(|group| group.pinned_node().is_none_or(|own| own == *node))
+                    && spec.binds().any(|(own, is_written)| {
+                        Path::new(own).starts_with(path) || (is_written && path.starts_with(own))
+                    })
+            }
+        }
+}
+
+fn superseded() -> ServiceError {
+    ServiceError::conflict(
+        Complaint::new("changed_before", "another command has changed the project")
+            .hint("try again"),
+    )
+}
+
+impl Conversion {
+    /// Refuses what it can before anything stops, and provides the volume.
+    pub(super) async fn plan(
+        projects: &Projects,
+        principal: &Principal,
+        project: ProjectName,
+        request: UpRequest,
+    ) -> Result<Self, ServiceError> {
+        let mut this = Self {
+            id: rand::random(),
+            principal: principal.clone(),
+            project,
+            request,
+            users: Vec::new(),
+            former_copies: None,
+        };
+        let layout = projects.layout(&this.project).await?;
+        let (moves, next) = layout.plan(&this.request.parts);
+        if next.0.len() > storage::PARTS_MAX
+            || !this.request.parts.keys().all(|part| storage::is_part(part))
+        {
+            return Err(bad(format!(
+                "a project volume has at most {} parts, each with a valid path",
+                storage::PARTS_MAX
+            )));
+        }
+        this.former_copies = this.record(projects).await?.copies;
+        if next != layout
+            || (this.former_copies.is_some() && this.former_copies != this.request.copies)
+        {
+            projects.volumes.changeable(principal, &this.project.qualified_volume()).await?;
+        }
+        this.users = this.users(projects, &moves).await?.iter().map(Member::name).collect();
+        let mut bytes = 0_u64;
+        for step in &moves {
+            let size = this.transfer(projects).measure(step).await?;
+            bytes = bytes.saturating_add(size.filter(|_| step.is_inward).unwrap_or_default().bytes);
+        }
+        let copies = this.request.copies.unwrap_or(1);
+        projects
+            .reserve(
+                principal,
+                &this.project,
+                this.request.home.node,
+                Reservation { copies, bytes },
+            )
+            .await?;
+        Ok(this)
+    }
+
+    pub(super) fn stops_services(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    fn transfer<'a>(&'a self, projects: &'a Projects) -> Transfer<'a> {
+        Transfer {
+            projects,
+            principal: &self.principal,
+            project: &self.project,
+            home: self.request.home.node,
+        }
+    }
+
+    async fn record(&self, projects: &Projects) -> Result<ProjectRecord, Gone> {
+        let project = self.project.clone();
+        projects
+            .agent
+            .store
+            .read(move |reader| reader.project(&project.namespace, &project.name))
+            .await
+    }
+
+    async fn change(
+        &self,
+        projects: &Projects,
+        change: impl Fn(&mut ProjectRecord),
+    ) -> Result<(), ServiceError> {
+        let _alone = projects.recording.lock().await;
+        projects
+            .agent
+            .change_project(&self.principal, (&self.project.namespace, &self.project.name), change)
+            .await
+    }
+
+    /// The running members that use the data. It fails if the request would not replace one of its users.
+    async fn users(
+        &self,
+        projects: &Projects,
+        moves: &[Move],
+    ) -> Result<Vec<Member>, ServiceError> {
+        if moves.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (namespace, all) = (self.project.namespace.clone(), moves.to_vec());
+        let live = move |reader: Reader<'_>| {
+            let (core, state) = (reader.core, reader.core.state());
+            let specs = state
+                .jobs()
+                .filter(|(job, _)| !core.is_over(job))
+                .filter_map(|(job, _)| Some(state.spec_of(job)?.1));
+            Vec::from_iter(
+                specs
+                    .filter(|spec| {
+                        spec.namespace == namespace && all.iter().any(|step| uses(spec, step))
+                    })
+                    .cloned(),
+            )
+        };
+        for spec in projects.agent.store.read(live).await? {
+            let is_own = spec.project() == Some(&self.project.name);
+            let request =
+                spec.project_service().and_then(|(_, service)| self.request.services.get(service));
+            let is_shared = |step: &&Move| {
+                uses(
+                    &spec,
+                    &Move {
+                        part: if is_own { step.part.clone() } else { "-".to_owned() },
+                        ..(*step).clone()
+                    },
+                )
+            };
+            if let Some(step) = moves
+                .iter()
+                .find(is_shared)
+                .filter(|_| !is_own || request.is_none_or(|own| own.replace == Replace::Never))
+            {
+                let error = failed(
+                    &step.original,
+                    format!(
+                        "{} uses it, and this command would not recreate that",
+                        spec.reference()
+                    ),
+                );
+                return Err(error.hint("run `up` for all services, stop that job, or let the mount opt out with `x-starling: {copies: 1}`"));
+            }
+        }
+        let mut members = projects.members(&self.principal, &self.project, None).await?;
+        let is_stopping =
+            |member: &Member| member.containers.iter().any(|container| container.is_active());
+        members.retain(|member| {
+            (member.is_live() || is_stopping(member))
+                && member.job.iter().any(|job| moves.iter().any(|step| uses(&job.spec, step)))
+        });
+        Ok(members)
+    }
+
+    fn file(&self, projects: &Projects) -> PathBuf {
+        projects.agent.facts.data.join(UNFINISHED).join(self.id.to_string())
+    }
+
+    /// Also cancels any earlier conversion.
+    pub(super) async fn begin(&self, projects: &Projects) -> Result<(), ServiceError> {
+        if self.stops_services() {
+            let (this, path) = (self.clone(), self.file(projects));
+            let save = move || -> io::Result<()> {
+                let directory = path.with_file_name("");
+                DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+                let mut file = File::create(path)?;
+                file.write_all(&serde_json::to_vec(&this)?)?;
+                Ok(rustix::fs::syncfs(file)?)
+            };
+            let saved = tokio::task::spawn_blocking(save).await.map_err(|_cancelled| Gone)?;
+            saved.map_err(|error| crate::volumes::disk_error(&projects.volumes, &error))?;
+        }
+        let copies = self.request.copies.or(self.former_copies).filter(|copies| *copies > 1);
+        let (old, id) = (self.record(projects).await?, self.stops_services().then_some(self.id));
+        if (old.copies, old.conversion) == (copies, id) {
+            return Ok(());
+        }
+        self.change(projects, |record| (record.copies, record.conversion) = (copies, id)).await
+    }
+
+    /// Returns notices. After a failure the old services run again.
+    pub(super) async fn run(
+        &self,
+        projects: &Projects,
+        operator: &Operator<'_>,
+    ) -> Result<Vec<String>, ServiceError> {
+        if projects
+            .layout(&self.project)
+            .await
+            .is_ok_and(|layout| layout.plan(&self.request.parts).1 == layout)
+        {
+            return Ok(Vec::new());
+        }
+        let _alone = projects.converting.lock().await;
+        let result = self.copy(projects, operator).await;
+        if result.is_err() && self.record(projects).await?.conversion == Some(self.id) {
+            self.change(projects, |record| record.copies = self.former_copies).await?;
+            let members = projects.members(&self.principal, &self.project, None).await?;
+            for member in members
+                .iter()
+                .filter(|member| !member.is_removed && self.users.contains(&member.name()))
+            {
+                if let Err(error) = operator.start(member).await {
+                    return result.map_err(|first| {
+                        first.because(format!(
+                            "{} stays stopped: {}",
+                            member.name(),
+                            error.one_line()
+                        ))
+                    });
+                }
+            }
+        }
+        result
+    }
+
+    async fn copy(
+        &self,
+        projects: &Projects,
+        operator: &Operator<'_>,
+    ) -> Result<Vec<String>, ServiceError> {
+        let layout = projects.layout(&self.project).await?;
+        let (mut moves, next): (_, Layout) = layout.plan(&self.request.parts);
+        let users = self.users(projects, &moves).await?;
+        for round in self.request.start_order().map_err(bad)?.iter().rev() {
+            let due = users
+                .iter()
+                .filter(|member| round.iter().any(|service| service == member.service()));
+            join_all(Vec::from_iter(due.map(|member| operator.stop(member))))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+        }
+        let jobs = async || {
+            let members = projects.members(&self.principal, &self.project, None).await?.into_iter();
+            let own = members
+                .filter_map(|member| member.job)
+                .filter(|job| moves.iter().any(|step| uses(&job.spec, step)));
+            Ok::<_, ServiceError>(Vec::from_iter(own.map(|job| job.last)))
+        };
+        let (before, mut outdated) = (jobs().await?, Vec::new());
+        for step in &moves {
+            outdated.extend(
+                Box::pin(self.transfer(projects).run(step))
+                    .await?
+                    .as_ref()
+                    .map(Original::to_string),
+            );
+        }
+        let is_cancelled =
+            self.stops_services() && self.record(projects).await?.conversion != Some(self.id);
+        // A service that was started meanwhile may have written what the copies lack.
+        if is_cancelled
+            || jobs().await?.iter().any(|job| !before.contains(job))
+            || projects.layout(&self.project).await? != layout
+        {
+            return Err(superseded());
+        }
+        moves.retain(|step| step.is_inward);
+        let is_outdated = |path: &String| {
+            moves.iter().any(|step| matches!(&step.original, Original::Path(_, moved) if Path::new(path).starts_with(moved)))
+        };
+        let commit = |record: &mut ProjectRecord| {
+            record.layout = next.clone();
+            record.data_paths.retain(|path| !is_outdated(path));
+        };
+        self.change(projects, commit).await?;
+        let notice = format!(
+            "these outdated copies are kept until you delete them: {}",
+            outdated.join(", ")
+        );
+        Ok(Vec::from_iter((!outdated.is_empty()).then_some(notice)))
+    }
+
+    /// Ends the replication of a project with one copy. Returns a notice.
+    pub(super) async fn finish(&self, projects: &Projects) -> Result<Option<String>, ServiceError> {
+        let record = self.record(projects).await?;
+        if record.conversion == Some(self.id) {
+            self.change(projects, |record| _ = record.conversion.take_if(|id| *id == self.id))
+                .await?;
+        }
+        let _absent = fs::remove_file(self.file(projects));
+        if record.copies.is_some()
+            || projects.volumes.mirror(&self.project.volume()).await?.is_none()
+        {
+            return Ok(None);
+        }
+        let (name, plain) = (
+            self.project.qualified_volume(),
+            ReplicationRequest { copies: Some(1), ..ReplicationRequest::default() },
+        );
+        projects.volumes.update_volume(&self.principal, &name, plain).await?;
+        Ok(Some(match record.layout.is_empty() {
+            true => format!("the volume {name} is kept; `starling volume rm {name}` deletes it"),
+            false => format!(
+                "the volume {name} still has the data of services that this command did not start"
+            ),
+        }))
+    }
+}
+
+/// Repeats each `up` that a crash has interrupted, once its volume is available.
+pub(crate) async fn resume(projects: Projects, translate: Translate) -> Result<(), ServiceError> {
+    let directory = projects.agent.facts.data.join(UNFINISHED);
+    for path in Vec::from_iter(
+        directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
+    ) {
+        let saved =
+            fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok());
+        while let Some(conversion) = &saved {
+            tokio::time::sleep(RESUME_EVERY).await;
+            let is_available = async {
+                projects.tree(&conversion.principal, &conversion.project).await?.measure("-").await
+            }
+            .await
+            .is_ok();
+            if conversion.record(&projects).await?.conversion != Some(conversion.id) {
+                break;
+            } else if is_available {
+                let mut events = projects.roll_out(
+                    conversion.clone(),
+                    Default::default(),
+                    Vec::new(),
+                    translate,
+                );
+                while let Some(event) = events.recv().await {
+                    if let starling_api::file::project::UpEvent::Failed { error, .. } = event {
+                        tracing::warn!(
+                            project = conversion.project.name,
+                            error = error.one_line(),
+                            "cannot finish the conversion"
+                        );
+                    }
+                }
+                break;
+            }
+        }
+        if !projects.agent.stop.is_cancelled() {
+            let _absent = fs::remove_file(path);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! Adds the data at risk to the core's view of a node's loss, and reports projects that cannot fail over.
+
+use std::collections::BTreeSet;
+
+use gossip_core::id::NodeId;
+use gossip_core::spec::reference;
+use starling_api::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
+use starling_core::Core;
+use starling_core::problems::{Code, Condition, PLANNED_WORK};
+use starling_core::view::Ended;
+use starling_core::view::impact::Planned;
+
+use super::Projects;
+use super::inventory::ProjectName;
+use crate::access::Principal;
+use crate::backups::inventory::is_replaceable;
+use crate::error::ServiceError;
+use crate::store::Reader;
+
+pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> Impact {
+    let nodes = core.state().nodes().filter(|(node, _)| only.is_none_or(|only| only == **node));
+    let mut items = Vec::from_iter(nodes.map(|(node, card)| NodeImpact {
+        node: card.name.clone(),
+        node_id: *node,
+        jobs: core.impact(*node, planned),
+        data: Vec::new(),
+    }));
+    items.sort_by(|one, other| one.node.cmp(&other.node));
+    Impact { items }
+}
+
+/// The host paths of a node that jobs write or projects have written, each with its namespace.
+pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(String, String)> {
+    let mut all = BTreeSet::new();
+    for (project, record) in ProjectName::records(reader)
+        .filter(|(_, record)| record.home.as_ref().is_some_and(|home| home.node == node))
+    {
+        all.extend(record.data_paths.into_iter().map(|path| (project.namespace.clone(), path)));
+    }
+    for job in reader.list(Ended::Hidden, |spec| spec.written_paths().next().is_some()) {
+        let paths = job
+            .spec
+            .written_paths()
+            .filter(|_| job.tasks.iter().any(|task| task.view.node == Some(node)));
+        all.extend(paths.map(|path| (job.spec.namespace.clone(), path.to_owned())));
+    }
+    all.retain(|(_, path)| !is_replaceable(path, true));
+    all
+}
+
+impl ProjectName {
+    /// `None` if nothing of it runs.
+    pub(super) fn verdict(&self, impact: &Impact) -> Option<Verdict> {
+        let is_own = |job: &JobImpact| {
+            job.namespace == self.namespace && job.project.as_ref() == Some(&self.name)
+        };
+        impact.verdict(is_own)
+    }
+}
+
+pub(crate) fn conditions(reader: Reader<'_>) -> Vec<Condition> {
+    let core = reader.core;
+    let facts = std::cell::LazyCell::new(|| {
+        (of_jobs(core, None, &Planned::default()), core.volume_views())
+    });
+    let replicated = ProjectName::records(reader).filter(|(_, record)| record.copies > Some(1));
+    let condition = |project: ProjectName| {
+        let (impact, volumes) = &*facts;
+        let own = volumes
+            .iter()
+            .find(|volume| (volume.namespace.clone(), volume.name.clone()) == project.volume());
+        let is_reported = own
+            .and_then(|volume| volume.replication.as_ref())
+            .is_some_and(|own| !own.problems.is_empty() && !own.has_immovable_jobs);
+        let verdict =
+            project.verdict(impact).filter(|verdict| !verdict.survives && !is_reported)?;
+        let name = reference(&project.namespace, &project.name);
+        let lost = core
+            .state()
+            .nodes()
+            .filter(|(node, _)| core.is_lost(node))
+            .map(|(_, card)| card.name.clone());
+        let condition = Condition::of_warning(
+            Code::NoFailover,
+            &name,
+            format!("project {name} {}", verdict.text),
+            "",
+        )
+        .in_namespace(&project.namespace)
+        .due_to(lost.collect());
+        let is_planned =
+            verdict.pending || core.state().nodes().any(|(_, card)| card.cordoned && !card.witness);
+        Some(if is_planned { condition.after(PLANNED_WORK) } else { condition })
+    };
+    replicated.filter_map(|(project, _)| condition(project)).collect()
+}
+
+impl Projects {
+    pub(crate) async fn impact(
+        &self,
+        principal: &Principal,
+        query: ImpactQuery,
+    ) -> Result<Impact, ServiceError> {
+        let caller = principal.clone();
+        let read = move |reader @ Reader { core, now, .. }: Reader<'_>| {
+            let only = query
+                .node
+                .map(|text| crate::peer::members::find(core, now.moment, &text))
+                .transpose()?;
+            let mut impact = of_jobs(core, only.map(|node| node.id), &Planned::default());
+            let (volumes, backups) =
+                (core.volume_views(), crate::backups::status::view(core, now.wall).volumes);
+            for NodeImpact { node_id, jobs, data, .. } in &mut impact.items {
+                let lost = starling_api::volumes::given_up_with(*node_id, &volumes);
+                for volume in volumes.iter().filter(|volume| lost.contains(&volume.reference())) {
+                    let backup = backups.get(&volume.reference()).map(|last| last.time.0);
+                    data.push(LostData {
+                        kind: "volume".to_owned(),
+                        namespace: volume.namespace.clone(),
+                        name: volume.name.clone(),
+                        backup,
+                    });
+                }
+                for (namespace, name) in written_paths(reader, *node_id) {
+                    let backup = std::path::Path::new(&name)
+                        .ancestors()
+                        .find_map(|saved| Some(backups.get(saved.to_str()?)?.time.0));
+                    data.push(LostData { kind: "path".to_owned(), namespace, name, backup });
+                }
+                jobs.retain(|job| caller.sees(&job.namespace));
+                data.retain(|data| caller.sees(&data.namespace));
+            }
+            Ok(impact)
+        };
+        self.agent.store.read(read).await?
+    }
+
+    /// For the planned jobs, and the stored ones with these references.
+    pub(super) async fn verdict(
+        &self,
+        mut planned: Planned,
+        mut names: BTreeSet<String>,
+    ) -> Result<Option<Verdict>, ServiceError> {
+        for spec in &mut planned.specs {
+            names.insert(spec.reference());
+            *spec = crate::jobs::forecast::with_image_volumes(&self.jobs, spec.clone()).await;
+        }
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let impact = self.agent.store.look(move |core, _| of_jobs(core, None, &planned)).await?;
+        let is_own = |job: &JobImpact| names.contains(&reference(&job.namespace, &job.name));
+        Ok(impact.verdict(is_own))
+    }
+}

@@ -1,0 +1,316 @@
+//! Creates and sizes a project's volume, and keeps every job on the live copy of its data.
+
+use std::collections::BTreeSet;
+
+use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
+use gossip_core::id::{ContentHash, NodeId};
+use gossip_core::spec::{JobSpec, Program};
+use starling_api::file::project::{ActionRequest, ProjectJob, ServiceRequest, inherited_volumes};
+use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservation};
+use starling_api::types::Complaint;
+use starling_api::volumes::VolumeReport;
+use starling_api::volumes::replication::ReplicationRequest;
+use starling_core::Core;
+
+use super::Projects;
+use super::inventory::ProjectName;
+use crate::access::Principal;
+use crate::error::ServiceError;
+use crate::error::validation::bad;
+use crate::host::launch::storage::anonymous_volume;
+use crate::store::Reader;
+use crate::volumes::subtrees::{Operation, Tree};
+
+const SIZE_MIN: u64 = 1 << 30;
+/// This much always fits, because the volume grows before it is full.
+const SMALL_BYTES: u64 = 64 << 20;
+
+impl ProjectName {
+    pub(super) fn volume(&self) -> (String, String) {
+        (self.namespace.clone(), storage::volume_name(&self.name))
+    }
+
+    pub(super) fn qualified_volume(&self) -> String {
+        format!("{}/{}", self.namespace, storage::volume_name(&self.name))
+    }
+
+    /// Once the volume was removed, the originals are all that is left.
+    pub(super) fn layout(&self, reader: Reader<'_>) -> Layout {
+        let ((namespace, name), state) = (self.volume(), reader.core.state());
+        let exists = state.mirror_named(&namespace, &name).is_some()
+            || state.volume_settings(&namespace, &name).is_some();
+        if exists { reader.project(&namespace, &self.name).layout } else { Layout::default() }
+    }
+}
+
+/// Refuses a job of a project that would use an outdated copy of its data.
+pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
+    let Some(name) = spec.project() else { return Ok(()) };
+    let record = reader.project(&spec.namespace, name);
+    let layout =
+        ProjectName { namespace: spec.namespace.clone(), name: name.to_owned() }.layout(reader);
+    let directory =
+        record.home.and_then(|home| home.directory).filter(|_| spec.project_service().is_some());
+    let is_outdated = spec.groups.iter().any(|group| {
+        let mut inside =
+            group.project_volume().into_iter().flat_map(|volume| volume.paths.values());
+        let paths = spec
+            .written_paths()
+            .filter_map(|path| storage::file_part(directory.as_ref()?, path.as_ref()));
+        let mut outside = group.volumes().map(|(name, _)| storage::volume_part(name)).chain(paths);
+        let is_unconverted =
+            record.copies > Some(1) && !layout.is_empty() && !spec.wants_failover();
+        inside.any(|path| !layout.has(&ProjectVolume::path_of_replica(path, 1)) && group.count > 0)
+            || outside.any(|part| layout.has(&part))
+            || (is_unconverted && group.keeps_files())
+    });
+    let complaint = Complaint::new(
+        "data_moved",
+        format!("{} would use an outdated copy of its data", spec.reference()),
+    )
+    .because(format!("`--copies` has moved the data of the project {name}"))
+    .hint(
+        "run `starling compose up -d`; with `--copies 1`, Docker Compose can use the project again",
+    );
+    if is_outdated { Err(ServiceError::conflict(complaint)) } else { Ok(()) }
+}
+
+/// The name under which a replica mounts an anonymous volume outside the project volume.
+fn deployed_volume(
+    deployed: &[ProjectJob],
+    service: &str,
+    (target, index): (&str, u32),
+) -> Option<String> {
+    let is_replica = |job: &&ProjectJob| {
+        job.service == service && job.number() == index && index > 1 && !job.is_removed
+    };
+    let job = deployed.iter().rfind(is_replica).or(ProjectJob::current(deployed, service))?;
+    if let Some(MountSpec::Volume { name, .. }) =
+        inherited_volumes(&job.spec).find(|mount| mount.target() == target)
+    {
+        return Some(name.clone());
+    }
+    let slot = (&job.spec.groups.first()?.name, (index + 1).checked_sub(job.number())?);
+    let name = anonymous_volume(job.spec.origin().unwrap_or(job.view.id), slot, target);
+    Some(gossip_core::volume::mount_name(&name))
+}
+
+impl Projects {
+    pub(super) async fn layout(&self, project: &ProjectName) -> Result<Layout, ServiceError> {
+        let project = project.clone();
+        Ok(self.agent.store.read(move |reader| project.layout(reader)).await?)
+    }
+
+    pub(super) async fn tree(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+    ) -> Result<Tree, ServiceError> {
+        self.volumes.tree(principal, &project.qualified_volume()).await
+    }
+
+    /// Puts a service's anonymous volumes into the project volume, or back. Its image must be pinned.
+    pub(super) async fn place_anonymous(
+        &self,
+        project: &ProjectName,
+        (service, ServiceRequest { spec, unreplicated, .. }): (&str, &mut ServiceRequest),
+        deployed: &[ProjectJob],
+    ) -> Result<Parts, ServiceError> {
+        let (layout, mut parts) = (self.layout(project).await?, Parts::new());
+        let replicates = spec.wants_failover() && !spec.global && !spec.abandons_volumes;
+        let mut mounts = Vec::from_iter(inherited_volumes(spec).cloned());
+        let Some(group) = spec.groups.first_mut().filter(|_| replicates || !layout.is_empty())
+        else {
+            return Ok(parts);
+        };
+        let Some(task) = group.tasks.first_mut() else { return Ok(parts) };
+        mounts.extend(task.mounts().iter().filter(|mount| mount.is_anonymous()).cloned());
+        let named = |name, target| MountSpec::Volume {
+            name,
+            target,
+            read_only: false,
+            options: MountOptions::default(),
+        };
+        if task.run.image().is_some() && task.run.container().is_some() {
+            let unknown =
+                || bad(format!("no reachable node has the image of {service}; pull it first"));
+            let targets = self.images.image_volumes(task).await.ok_or_else(unknown)?;
+            mounts.extend(
+                targets
+                    .into_iter()
+                    .filter(|_| task.has_image_volumes)
+                    .map(|target| named(String::new(), target)),
+            );
+        }
+        let Program::Container(container) = &mut task.run else { return Ok(parts) };
+        mounts.sort_by(|one, other| one.target().cmp(other.target()));
+        for mount in mounts {
+            let (target, path) = (mount.target(), storage::anonymous_part(service, mount.target()));
+            let part = |index| ProjectVolume::path_of_replica(&path, index);
+            let unused = ContentHash::of(&rand::random::<[u8; 16]>()).to_string();
+            if replicates && !unreplicated.contains(target) {
+                for index in 1..=group.count.max(1) {
+                    let name = match &mount {
+                        MountSpec::Volume { name, .. } if !name.is_empty() => name.clone(),
+                        _ => deployed_volume(deployed, service, (target, index))
+                            .unwrap_or(unused.clone()),
+                    };
+                    parts.insert(
+                        part(index),
+                        Part { is_inside: true, original: Some(Original::Volume(name)) },
+                    );
+                }
+                container.mount_path(&project.volume().1, path, &mount);
+            } else if layout.has(&part(1)) {
+                if group.count > 1 {
+                    return Err(bad(format!(
+                        "the replicas of {service} cannot take their anonymous volumes along"
+                    ))
+                    .hint(format!(
+                        "scale it to one, or delete those with `starling compose rm -sv {service}`"
+                    )));
+                }
+                parts.extend(
+                    layout
+                        .inside_below(&path)
+                        .into_iter()
+                        .map(|part| (part, Part { is_inside: false, original: None })),
+                );
+                parts.insert(
+                    part(1),
+                    Part { is_inside: false, original: Some(Original::Volume(unused.clone())) },
+                );
+                container.mounts.retain(|own| own.target() != target);
+                container.mounts.push(named(unused, target.to_owned()));
+            }
+        }
+        crate::images::manage::apply_config(&self.images, spec).await.map(|_| parts)
+    }
+
+    pub(crate) async fn reserve_project_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        wanted: Reservation,
+    ) -> Result<VolumeReport, ServiceError> {
+        let project = ProjectName::parse(principal, name)?;
+        self.reserve(principal, &project, self.project_home(principal, name).await?, wanted)
+            .await?;
+        Ok(VolumeReport { volumes: vec![project.qualified_volume()], notices: Vec::new() })
+    }
+
+    /// A replicated volume gets twice the size of its data and the reservation.
+    pub(super) async fn reserve(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        home: NodeId,
+        Reservation { copies, bytes }: Reservation,
+    ) -> Result<(), ServiceError> {
+        if storage::check_copies(copies.into()).map_err(ServiceError::invalid)? == 1 {
+            return Ok(());
+        }
+        let older = |core: &Core, _| {
+            core.state()
+                .nodes()
+                .find(|(node, _)| core.predates_settings(node))
+                .map(|(_, card)| card.name.clone())
+        };
+        let (name, volume) =
+            (project.qualified_volume(), self.volumes.find_volume(&project.volume()).await?);
+        let old = volume.as_ref().and_then(|volume| Some(volume.replication.as_ref()?.settings));
+        if old.is_some_and(|old| old.copies == copies) && bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        if let Some(node) = self.agent.store.look(older).await? {
+            let complaint =
+                Complaint::new("cannot_replicate", format!("{node} runs an older version"));
+            return Err(ServiceError::conflict(complaint.hint("upgrade all nodes first")));
+        }
+        let used = match volume.as_ref().filter(|volume| !volume.copies.is_empty()) {
+            Some(_) => {
+                self.tree(principal, project).await?.measure("").await?.unwrap_or_default().bytes
+            }
+            None => 0,
+        };
+        let size =
+            used.saturating_add(bytes).saturating_mul(2).max(old.map_or(SIZE_MIN, |old| old.size));
+        let request = ReplicationRequest {
+            copies: Some(copies),
+            size: Some(size),
+            ..ReplicationRequest::default()
+        };
+        let result = match volume {
+            Some(_) => self.volumes.update_volume(principal, &name, request).await.map(drop),
+            None => {
+                self.volumes.changeable(principal, &name).await?;
+                self.agent
+                    .change_project(principal, (&project.namespace, &project.name), |record| {
+                        record.layout = Layout::default()
+                    })
+                    .await?;
+                self.volumes.declare_replication(principal, &name, request, home).await
+            }
+        };
+        result.map_err(|error| {
+            let error = error.because(format!(
+                "the project needs {} on {copies} nodes",
+                gossip_core::resources::show_bytes(size)
+            ));
+            error.hint_first(
+                "use --copies 1, or let large mounts opt out with `x-starling: {copies: 1}`",
+            )
+        })
+    }
+
+    /// Deletes volumes from the project volume after a removal. Returns why some stay.
+    pub(super) async fn remove_parts(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        request: &ActionRequest,
+    ) -> Result<Vec<String>, ServiceError> {
+        let (layout, mut notices) = (self.layout(project).await?, Vec::new());
+        let anonymous = request
+            .volumes_of
+            .iter()
+            .flat_map(|service| layout.inside_below(&storage::service_part(service)));
+        let named = request
+            .volumes
+            .iter()
+            .map(|name| storage::volume_part(name))
+            .filter(|part| layout.0.get(part) == Some(&true));
+        for part in BTreeSet::from_iter(anonymous.chain(named)) {
+            let members = self.members(principal, project, None).await?;
+            let specs = members
+                .iter()
+                .filter(|member| !member.is_removed)
+                .filter_map(|member| Some(&member.job.as_ref()?.spec));
+            let user =
+                specs.into_iter().find(|spec| mounts_part(spec, &part)).map(JobSpec::reference);
+            if let Some(user) = user {
+                notices.push(format!("{part} stays, because {user} uses it"));
+                continue;
+            }
+            drop(self.tree(principal, project).await?.run(Operation::Remove(part.clone())).await?);
+            // A named volume's original may still exist, and must not return.
+            if part.starts_with(ProjectVolume::ANONYMOUS) {
+                self.agent
+                    .change_project(principal, (&project.namespace, &project.name), |record| {
+                        _ = record.layout.0.remove(&part)
+                    })
+                    .await?;
+            }
+        }
+        Ok(notices)
+    }
+}
+
+pub(super) fn mounts_part(spec: &JobSpec, part: &str) -> bool {
+    let mut paths = spec
+        .groups
+        .iter()
+        .filter_map(|group| group.project_volume())
+        .flat_map(|volume| volume.paths.values());
+    paths.any(|path| storage::is_within(path, part) || storage::is_within(part, path))
+}

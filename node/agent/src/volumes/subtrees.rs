@@ -1,0 +1,285 @@
+//! Reads and changes paths inside a volume, on the node that has it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use data_encoding::BASE64URL_NOPAD;
+use futures::{StreamExt as _, TryStreamExt as _};
+use gossip_core::container::ProjectVolume;
+use gossip_core::id::{ContentHash, NodeId};
+use runtime::volume::edits::{self, History};
+use runtime::volume::subtree::{self, Size, Staging};
+use serde::{Deserialize, Serialize};
+use starling_api::file::storage;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use super::{Name, VolumeManager, directories, disk_error, holder, on_disk};
+use crate::access::Principal;
+use crate::agent::stream::ByteStream;
+use crate::error::ServiceError;
+use crate::error::validation::bad;
+use crate::peer::http::Path;
+use crate::peer::lasting;
+
+pub(super) const PATH: &str = "/v1/local/volumes/subtrees";
+/// In a project volume, and below the data directory for other volumes, whose tasks see all files.
+const HISTORY: &str = "deliveries";
+/// A sender that lost power never closes its stream.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Operation {
+    Measure(String),
+    Export(String),
+    /// Replaces a part that is not live by the input, or by nothing without a size.
+    Install {
+        project: String,
+        part: String,
+        size: Option<Size>,
+        is_checkout: bool,
+    },
+    Remove(String),
+    /// The checkout's path is about to be replaced.
+    Forget(String),
+    History,
+    Deliver {
+        is_check: bool,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Call {
+    name: Name,
+    copy: u64,
+    operation: Operation,
+}
+
+/// The copy of a volume that tasks use.
+#[derive(Clone, Debug)]
+pub(crate) struct Tree {
+    manager: VolumeManager,
+    name: Name,
+    node: NodeId,
+    copy: u64,
+}
+
+impl VolumeManager {
+    pub(crate) async fn tree(
+        &self,
+        principal: &Principal,
+        text: &str,
+    ) -> Result<Tree, ServiceError> {
+        let name = self.changeable(principal, text).await?;
+        let copy = self.one_copy(&self.volume(&name).await?, None, "`volume rm --node`").await?;
+        Ok(Tree { manager: self.clone(), name, node: copy.node_id, copy: copy.key() })
+    }
+
+    pub(crate) fn export_path(&self, root: OwnedFd, path: String) -> ByteStream {
+        holder::produce(self, move |output| subtree::export(root.as_fd(), &path, output))
+    }
+}
+
+impl Tree {
+    /// The reply is an archive for an export, and otherwise JSON.
+    pub(crate) async fn send(
+        &self,
+        operation: Operation,
+        input: ByteStream,
+    ) -> Result<ByteStream, ServiceError> {
+        let (manager, call) =
+            (&self.manager, Call { name: self.name.clone(), copy: self.copy, operation });
+        if self.node == manager.agent.facts.node {
+            return perform(manager, call, input).await;
+        }
+        let path = format!(
+            "{PATH}/{}",
+            BASE64URL_NOPAD.encode(&serde_json::to_vec(&call).unwrap_or_default())
+        );
+        let reply =
+            lasting::stream(&manager.agent, self.node, &path, Body::from_stream(input)).await?;
+        Ok(unless_idle(holder::stream_of(Body::new(reply))))
+    }
+
+    pub(crate) async fn run(&self, operation: Operation) -> Result<ByteStream, ServiceError> {
+        self.send(operation, futures::stream::empty().boxed()).await
+    }
+
+    pub(crate) async fn measure(&self, path: &str) -> Result<Option<Size>, ServiceError> {
+        let reply = self
+            .run(Operation::Measure(path.to_owned()))
+            .await?
+            .map_ok(Vec::from)
+            .try_concat()
+            .await;
+        reply
+            .and_then(|json| Ok(serde_json::from_slice(&json)?))
+            .map_err(|error| disk_error(&self.manager, &error))
+    }
+}
+
+fn unless_idle(stream: ByteStream) -> ByteStream {
+    let next = async |mut stream: ByteStream| {
+        let piece = tokio::time::timeout(IDLE_MAX, stream.try_next()).await??;
+        Ok(piece.map(|piece| (piece, stream)))
+    };
+    futures::stream::try_unfold(stream, next).boxed()
+}
+
+pub(super) async fn called(
+    State(manager): State<VolumeManager>,
+    Path(call): Path<String>,
+    body: Body,
+) -> Result<Body, ServiceError> {
+    let call = BASE64URL_NOPAD
+        .decode(call.as_bytes())
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok());
+    let call = call.ok_or_else(|| bad("this version does not know the operation".to_owned()))?;
+    perform(&manager, call, holder::stream_of(body)).await.map(Body::from_stream)
+}
+
+async fn perform(
+    manager: &VolumeManager,
+    Call { name, copy, operation }: Call,
+    input: ByteStream,
+) -> Result<ByteStream, ServiceError> {
+    let input =
+        SyncIoBridge::new(StreamReader::new(holder::drain_on_drop(manager, unless_idle(input))));
+    let lock = manager.subtree_locks.wait_for_lock(copy).await;
+    let (root, mut live) = (directories::open(manager, copy).await?, BTreeSet::new());
+    let is_project = name.1.ends_with(ProjectVolume::SUFFIX);
+    match operation.clone() {
+        Operation::Export(path) => return Ok(manager.export_path(root, path)),
+        Operation::Install { project, part, .. } => {
+            let layout = manager
+                .agent
+                .store
+                .read(move |reader| reader.project(&name.0, &project).layout)
+                .await?;
+            if layout.has(&part) {
+                return Err(disk_error(
+                    manager,
+                    &io::Error::other(format!("{part} is in use; try again")),
+                ));
+            }
+            live = layout.inside_below(&part);
+        }
+        _ => {}
+    }
+    let ids = |core: &starling_core::Core, _| {
+        BTreeSet::from_iter(core.volume_copies().values().map(|copy| copy.id.to_string()))
+    };
+    let (copies, histories) =
+        (manager.agent.store.look(ids).await?, manager.agent.facts.data.join(HISTORY));
+    let work = move || {
+        let _lock = lock;
+        for entry in histories.read_dir().into_iter().flatten().flatten() {
+            if entry.path().file_stem().is_some_and(|id| !copies.contains(&*id.to_string_lossy())) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        let history = match is_project {
+            true => format!("/proc/self/fd/{}/{HISTORY}.json", root.as_raw_fd()).into(),
+            false => histories.join(format!("{copy}.json")),
+        };
+        Opened { root: root.as_fd(), history, is_project }.perform(operation, &live, input)
+    };
+    let reply = on_disk(manager, work).await?;
+    Ok(futures::stream::iter([Ok(reply.into())]).boxed())
+}
+
+/// Every method blocks.
+struct Opened<'a> {
+    root: BorrowedFd<'a>,
+    history: PathBuf,
+    is_project: bool,
+}
+
+impl Opened<'_> {
+    fn prefix(&self) -> &'static str {
+        if self.is_project { storage::FILES } else { "" }
+    }
+
+    fn load(&self) -> io::Result<History> {
+        let flags = rustix::fs::OFlags::NOFOLLOW
+            | rustix::fs::OFlags::NONBLOCK
+            | rustix::fs::OFlags::CLOEXEC;
+        let file = rustix::fs::open(&self.history, flags, rustix::fs::Mode::empty());
+        let mut history = History::default();
+        match file.map(|file| serde_json::from_reader(BufReader::new(File::from(file)))) {
+            Ok(Ok(stored)) => history = stored,
+            Err(rustix::io::Errno::NOENT)
+                if self.is_project || rustix::fs::Dir::read_from(self.root)?.nth(2).is_none() => {}
+            Ok(Err(_)) | Err(rustix::io::Errno::NOENT) => history.forget(""),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(history)
+    }
+
+    fn save(&self, history: &History) -> io::Result<()> {
+        let (directory, temporary) =
+            (self.history.with_file_name(""), self.history.with_extension("new"));
+        fs::create_dir_all(&directory)?;
+        let _absent = fs::remove_file(&temporary);
+        let mut file = BufWriter::new(File::create_new(&temporary)?);
+        serde_json::to_writer(&mut file, history)?;
+        file.into_inner()?.sync_all()?;
+        fs::rename(temporary, &self.history)?;
+        File::open(directory)?.sync_all()
+    }
+
+    fn perform(
+        &self,
+        operation: Operation,
+        live: &BTreeSet<String>,
+        input: impl Read,
+    ) -> io::Result<Vec<u8>> {
+        let aside =
+            |part: &str| format!("replaced/{:.16}", ContentHash::of(part.as_bytes()).to_string());
+        match operation {
+            Operation::Measure(path) => {
+                return Ok(serde_json::to_vec(&subtree::measure(self.root, &path)?)?);
+            }
+            Operation::History => return Ok(serde_json::to_vec(&self.load()?)?),
+            Operation::Deliver { is_check } => {
+                let mut history = self.load()?;
+                let report = edits::apply(self.root, &mut history, self.prefix(), is_check, input)?;
+                if !is_check {
+                    self.save(&history)?;
+                }
+                return Ok(serde_json::to_vec(&report)?);
+            }
+            Operation::Install { part, size, is_checkout, .. } => {
+                subtree::remove(self.root, &aside(&part))?;
+                let (mut staging, mut history) = (Staging::new(self.root)?, self.load()?);
+                size.map_or(Ok(()), |size| staging.unpack(input, size.is_file))?;
+                staging.install(&part, &aside(&part), live)?;
+                if is_checkout {
+                    history.capture(self.root, &part, live)?;
+                } else if part.starts_with(storage::FILES) {
+                    history.forget(&part);
+                }
+                self.save(&history)?;
+            }
+            Operation::Forget(part) => {
+                let mut history = self.load()?;
+                history.forget(&part);
+                self.save(&history)?;
+            }
+            Operation::Remove(part) => {
+                // After a power cut, a service must not find a half of its data.
+                subtree::remove(self.root, &aside(&part))?;
+                Staging::new(self.root)?.install(&part, &aside(&part), live)?;
+                subtree::remove(self.root, &aside(&part))?;
+            }
+            Operation::Export(_) => return Err(io::ErrorKind::Unsupported.into()),
+        }
+        Ok(Vec::new())
+    }
+}

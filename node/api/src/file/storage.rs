@@ -1,0 +1,172 @@
+//! The layout of a project volume, and which data of a project is in it.
+//!
+//! A part is a volume or a relative path of the project. Its name is its path in the project volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use gossip_core::container::ProjectVolume;
+use gossip_core::id::{ContentHash, NodeId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::types::Complaint;
+use crate::volumes::replication::COPIES_MAX;
+
+/// The parts for relative paths start with this.
+pub const FILES: &str = "files";
+const VOLUMES: &str = "volumes/";
+pub const PARTS_MAX: usize = 1000;
+
+pub fn check_copies(copies: u64) -> Result<u8, Complaint> {
+    u8::try_from(copies).ok().filter(|copies| (1..=COPIES_MAX).contains(copies)).ok_or_else(|| {
+        Complaint::new("bad_request", format!("a project cannot have {copies} copies"))
+            .hint(format!("use 1 to {COPIES_MAX}"))
+    })
+}
+
+pub fn volume_name(project: &str) -> String {
+    super::compose::shortened(project, crate::volumes::NAME_BYTES_MAX - ProjectVolume::SUFFIX.len())
+        + ProjectVolume::SUFFIX
+}
+
+pub fn volume_part(volume: &str) -> String {
+    format!("{VOLUMES}{volume}")
+}
+
+/// The directory of a service's anonymous volumes.
+pub fn service_part(service: &str) -> String {
+    format!("{}{service}", ProjectVolume::ANONYMOUS)
+}
+
+pub fn anonymous_part(service: &str, target: &str) -> String {
+    format!("{}/{:.16}", service_part(service), ContentHash::of(target.as_bytes()).to_string())
+}
+
+/// `./data` is `files/data`, and `../data` is `files-1/data`. A directory above the project has none.
+pub fn file_part(directory: &Path, path: &Path) -> Option<String> {
+    let mut inside = directory
+        .ancestors()
+        .enumerate()
+        .filter_map(|(up, above)| Some((up, path.strip_prefix(above).ok()?.to_str()?)));
+    match inside.next()? {
+        (0, "") => Some(FILES.to_owned()),
+        (0, rest) => Some(format!("{FILES}/{rest}")),
+        (_, "") => None,
+        (up, rest) => Some(format!("{FILES}-{up}/{rest}")),
+    }
+}
+
+pub fn is_part(name: &str) -> bool {
+    ProjectVolume::is_valid_path(name)
+        && [FILES, VOLUMES, ProjectVolume::ANONYMOUS].iter().any(|start| name.starts_with(start))
+}
+
+pub fn is_within(part: &str, outer: &str) -> bool {
+    Path::new(part).starts_with(outer)
+}
+
+/// Where a part is while it is outside the project volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Original {
+    Volume(String),
+    Path(#[schemars(with = "String")] NodeId, PathBuf),
+}
+
+impl std::fmt::Display for Original {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Volume(name) => write!(f, "volume {name}"),
+            Self::Path(_, path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// Where the services of an `up` expect a part.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Part {
+    pub is_inside: bool,
+    /// Null if there is nothing to copy.
+    pub original: Option<Original>,
+}
+
+pub type Parts = BTreeMap<String, Part>;
+
+/// Whether the live data of each part is in the project volume. The innermost entry decides.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Layout(pub BTreeMap<String, bool>);
+
+/// A copy into the project volume, or out of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub part: String,
+    pub original: Original,
+    pub is_inward: bool,
+}
+
+impl Layout {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn has(&self, part: &str) -> bool {
+        Path::new(part).ancestors().find_map(|outer| self.0.get(outer.to_str()?)) == Some(&true)
+    }
+
+    pub fn inside(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().filter(|(_, is_inside)| **is_inside).map(|(part, _)| part)
+    }
+
+    pub fn inside_below(&self, outer: &str) -> BTreeSet<String> {
+        self.inside().filter(|part| is_within(part, outer)).cloned().collect()
+    }
+
+    /// The copies that these wishes need, and the layout after them.
+    pub fn plan(&self, wanted: &Parts) -> (Vec<Move>, Self) {
+        let mut all = wanted.clone();
+        // A directory takes along what was mounted from it before.
+        for (outer, Part { is_inside, original }) in wanted {
+            let Some(Original::Path(node, path)) = original else { continue };
+            for inner in self.0.keys() {
+                if let Ok(rest) = Path::new(inner).strip_prefix(outer) {
+                    all.entry(inner.clone()).or_insert(Part {
+                        is_inside: *is_inside,
+                        original: Some(Original::Path(*node, path.join(rest))),
+                    });
+                }
+            }
+        }
+        let (mut moves, mut next) = (Vec::<Move>::new(), self.clone());
+        for (part, Part { is_inside, original }) in all {
+            next.0.insert(part.clone(), is_inside);
+            let is_covered = moves.iter().any(|outer| {
+                matches!(outer.original, Original::Path(..)) && is_within(&part, &outer.part)
+            });
+            let original = original.filter(|original| {
+                self.has(&part) != is_inside
+                    && !(is_covered && matches!(original, Original::Path(..)))
+            });
+            moves.extend(original.map(|original| Move { part, original, is_inward: is_inside }));
+        }
+        let inside = Vec::from_iter(next.inside().cloned());
+        next.0.retain(|part, _| inside.iter().any(|outer| is_within(part, outer)));
+        (moves, next)
+    }
+}
+
+/// Creates a project's volume if it is missing, and makes room in it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Reservation {
+    pub copies: u8,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+pub struct EditsQuery {
+    /// Only report what would happen.
+    #[serde(default)]
+    pub check: bool,
+}

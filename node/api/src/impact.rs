@@ -1,0 +1,87 @@
+//! What the loss of each node would do, and the verdict that sums it up for some jobs.
+
+use gossip_core::id::NodeId;
+use gossip_core::spec::reference;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+pub use starling_core::view::impact::{JobImpact, Outcome};
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct ImpactQuery {
+    /// Only this node.
+    pub node: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Impact {
+    pub items: Vec<NodeImpact>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NodeImpact {
+    pub node: String,
+    #[schemars(with = "String")]
+    pub node_id: NodeId,
+    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
+    pub jobs: Vec<JobImpact>,
+    /// What no other node has.
+    pub data: Vec<LostData>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct LostData {
+    /// `volume` or `path`.
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    /// The time of its last backup, in milliseconds.
+    pub backup: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Verdict {
+    /// Whether no job stops with any one node.
+    pub survives: bool,
+    /// Whether only a resync or an image transfer is missing.
+    pub pending: bool,
+    /// It follows the name of a project or a file, and includes the fix.
+    pub text: String,
+}
+
+impl Impact {
+    /// `None` if no node affects these jobs.
+    pub fn verdict(&self, is_own: impl Fn(&JobImpact) -> bool) -> Option<Verdict> {
+        self.items.iter().flat_map(|item| &item.jobs).find(|job| is_own(job))?;
+        let jobs = self.items.iter().flat_map(|item| item.jobs.iter().map(|job| (&item.node, job)));
+        let mut stopped =
+            Vec::from_iter(jobs.filter(|(_, job)| job.outcome == Outcome::Stops && is_own(job)));
+        stopped.sort_by_key(|(_, job)| job.pending);
+        let Some(&(node, first)) = stopped.first() else {
+            return Some(Verdict {
+                survives: true,
+                pending: false,
+                text: "survives the loss of any node".to_owned(),
+            });
+        };
+        let (mut reasons, mut causes) = (Vec::new(), Vec::new());
+        for (_, job) in
+            stopped.iter().filter(|(other, job)| *other == node && job.pending == first.pending)
+        {
+            let reason = job.reason.as_deref().unwrap_or_default();
+            let name = reference(&job.namespace, &job.name);
+            causes.push(if reasons.contains(&reason) {
+                name
+            } else {
+                format!("{name} ({reason})")
+            });
+            reasons.push(reason);
+        }
+        let text = format!(
+            "does not{} survive the loss of {node}, which stops {}; fix: {}",
+            if first.pending { " yet" } else { "" },
+            crate::text::few(causes).join(", "),
+            first.fix.as_deref().unwrap_or_default()
+        );
+        Some(Verdict { survives: false, pending: first.pending, text })
+    }
+}

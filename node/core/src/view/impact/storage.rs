@@ -1,0 +1,144 @@
+//! Where a task's volumes would be after the loss of a node.
+
+use gossip_core::id::NodeId;
+use gossip_core::mirror::MirrorCopy;
+
+use super::{Loss, Obstacle, Task};
+use crate::policy::volumes::copies::{self, Volume};
+use crate::policy::volumes::mirrors::{self, Companions};
+
+const ADD_VOTER: &str = "start or add a third node; `starling up --witness` is enough";
+
+impl Loss<'_> {
+    /// The nodes on which the task would find all its data, the likeliest first.
+    pub(super) fn nodes_with_data(&self, task: &Task<'_>) -> Result<Vec<NodeId>, Obstacle> {
+        let (cluster, mut nodes) =
+            (self.view.cluster, Vec::from_iter(self.survivors.iter().copied()));
+        // The agent puts those of a planned project into its volume.
+        if task.group.has_anonymous_volumes()
+            && !task.spec.abandons_volumes
+            && !(task.is_planned && task.spec.wants_failover())
+        {
+            let reason =
+                format!("its anonymous volumes, or those of its image, are only on {}", self.name);
+            return Err(Obstacle::new(
+                reason,
+                task.fix("mount a replicated volume at each of their paths"),
+            ));
+        }
+        for volume in Volume::of_slot(cluster, task.spec, &task.slot) {
+            let name = volume.reference();
+            if let Some(mirror) = volume.mirror.and_then(|id| cluster.state().mirror(id)) {
+                let in_sync = self.check_quorum(&volume)?;
+                // A new primary passes the volume on only to a node that can run all its users.
+                let companions = Companions::of(cluster, mirror);
+                let may_get = |node: &NodeId| {
+                    mirrors::accepts_copy(cluster, node, mirror)
+                        && companions.obstacle(self.view, node).is_none()
+                };
+                let shares_it = |other: &Task<'_>| {
+                    other.spec.namespace == mirror.namespace
+                        && copies::names(other.group, &mirror.name)
+                };
+                let chosen =
+                    self.moved.iter().find(|(_, other)| shares_it(other)).map(|(node, _)| node);
+                nodes.retain(|node| {
+                    chosen.map_or_else(
+                        || in_sync.contains(node) || may_get(node),
+                        |chosen| chosen == node,
+                    )
+                });
+                nodes.sort_by_cached_key(|node| {
+                    (
+                        companions.obstacle(self.view, node).is_some(),
+                        !companions.fit(self.view, node),
+                        !in_sync.contains(node),
+                    )
+                });
+            } else if task
+                .group
+                .project_volume()
+                .is_some_and(|own| own.name == volume.name() && task.is_planned)
+                || self.planned.replicated.contains(&format!(
+                    "{}/{}",
+                    task.spec.namespace,
+                    volume.name()
+                ))
+            {
+                if self.voters_left() < 2 {
+                    return Err(Obstacle::new(
+                        format!("volume {name} would have no majority"),
+                        ADD_VOTER,
+                    ));
+                }
+            } else if !task.spec.abandons_volumes
+                && !volume.is_cache()
+                && (volume.copies.is_empty() || volume.for_slot(task.spec, &task.slot).is_some())
+            {
+                let fix = format!("run `starling volume update {name} --copies 2 --size SIZE`");
+                return Err(Obstacle::new(
+                    format!("volume {name} is only on {}", self.name),
+                    task.fix(&fix),
+                ));
+            }
+        }
+        Ok(nodes)
+    }
+
+    fn voters_left(&self) -> usize {
+        let cards = self.survivors.iter().filter_map(|node| self.view.cluster.state().node(node));
+        cards.filter(|card| card.mirror_port.is_some()).count()
+    }
+
+    /// For a task on another node.
+    pub(super) fn check_quorums(&self, task: &Task<'_>) -> Result<(), Obstacle> {
+        let cluster = self.view.cluster;
+        let names = task
+            .group
+            .volumes()
+            .filter(|(name, _)| cluster.state().mirror_named(&task.spec.namespace, name).is_some());
+        names.into_iter().try_for_each(|(name, _)| {
+            self.check_quorum(&Volume::find(cluster, &task.spec.namespace, name)).map(drop)
+        })
+    }
+
+    /// Returns the in-sync copies that would be left.
+    fn check_quorum(&self, volume: &Volume<'_>) -> Result<Vec<NodeId>, Obstacle> {
+        let (cluster, name, none) = (self.view.cluster, volume.reference(), MirrorCopy::default());
+        let report = volume.leading().and_then(|held| held.copy.mirror.as_deref()).unwrap_or(&none);
+        let is_left =
+            |node: &&NodeId| self.survivors.contains(node) && report.connected.contains(node);
+        let in_sync = Vec::from_iter(report.in_sync.iter().filter(is_left).copied());
+        let mirror = volume.mirror.and_then(|id| cluster.state().mirror(id));
+        let has_spare = |mirror| {
+            self.survivors
+                .iter()
+                .filter(|node| {
+                    in_sync.contains(node) || mirrors::accepts_copy(cluster, node, mirror)
+                })
+                .count()
+        };
+        let obstacle = if report.voters.iter().filter(is_left).count() * 2 <= report.voters.len() {
+            Obstacle::new(format!("volume {name} would have no majority"), ADD_VOTER)
+        } else if in_sync.is_empty() {
+            Obstacle::new(
+                format!("volume {name} has no other copy in sync"),
+                format!("see `starling volume inspect {name}`"),
+            )
+        } else if mirror
+            .is_some_and(|mirror| has_spare(mirror) < mirror.replication.min_copies.into())
+        {
+            let fix = format!("run `starling volume update {name} --min-copies 1`");
+            return Err(Obstacle::new(
+                format!("volume {name} would have too few copies to accept writes"),
+                fix,
+            ));
+        } else {
+            return Ok(in_sync);
+        };
+        Err(Obstacle {
+            is_pending: self.voters_left() > 1 && !cluster.is_lost(&self.node),
+            ..obstacle
+        })
+    }
+}

@@ -1,0 +1,156 @@
+//! Delivers the edits of this checkout to the volumes that stand for its paths.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use gossip_core::container::normalize_path;
+use runtime::volume::edits::{History, Report, Scan};
+use starling_api::file::compose::Stack;
+use starling_api::file::storage::{Reservation, volume_name};
+use starling_api::text::few;
+use starling_api::types::Complaint;
+
+use super::deployment::Deployment;
+use super::local::upload;
+use crate::cli::errors::Failed;
+use crate::cli::output::Output;
+use crate::client::{Client, Patience, parse};
+
+#[derive(Args, Clone, Debug, Default)]
+pub(super) struct EditArgs {
+    /// Deliver this file or directory of the checkout even if a task has changed it
+    #[arg(long, value_name = "PATH", value_parser = existing_path)]
+    overwrite: Vec<PathBuf>,
+}
+
+fn existing_path(text: &str) -> std::io::Result<PathBuf> {
+    Path::new(text).symlink_metadata()?;
+    Ok(normalize_path(&std::path::absolute(text)?.to_string_lossy()).into())
+}
+
+/// The checkout's path for each path of a volume.
+type Mounts = BTreeMap<String, PathBuf>;
+
+struct Delivery {
+    route: String,
+    mounts: Mounts,
+    scan: Arc<Scan>,
+}
+
+fn list(paths: impl IntoIterator<Item = PathBuf>) -> String {
+    few(paths.into_iter().map(|path| path.display().to_string()).collect()).join(", ")
+}
+
+impl Delivery {
+    fn names(&self, paths: &[String]) -> String {
+        let local = |path: &String| {
+            self.mounts.iter().rev().find_map(|(top, source)| {
+                Some(source.join(Path::new(path).strip_prefix(top).ok()?))
+            })
+        };
+        list(paths.iter().filter_map(local).map(|path| path.components().collect()))
+    }
+
+    async fn send(&self, is_check: bool, client: &mut Client) -> Result<Report, Failed> {
+        let (scan, route) = (Arc::clone(&self.scan), format!("{}?check={is_check}", self.route));
+        let report: Report =
+            parse(&upload(&route, move |output| scan.write(is_check, output), client).await?)?;
+        if report.conflicts.is_empty() {
+            return Ok(report);
+        }
+        Err(Complaint::new("edit_conflict", "files have changed both in this checkout and in the running project")
+            .because(self.names(&report.conflicts))
+            .hint("to keep the live file, delete yours or fetch it with `starling compose cp`; to replace it, add --overwrite PATH")
+            .into())
+    }
+}
+
+/// A conflict in any volume leaves all unchanged.
+pub(super) async fn deliver(
+    args: &EditArgs,
+    deployment: &Deployment,
+    stack: &Stack,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
+    let (mut volumes, mut all) = (BTreeMap::<_, Mounts>::new(), Vec::new());
+    for mount in stack
+        .jobs
+        .iter()
+        .flat_map(|job| &job.local)
+        .filter(|mount| mount.source.try_exists().unwrap_or(true))
+    {
+        let Some((volume, path)) = &mount.delivery else { continue };
+        volumes.entry(volume).or_default().insert(path.clone(), mount.source.clone());
+    }
+    let is_delivered = |path: &&PathBuf| {
+        volumes
+            .values()
+            .flat_map(Mounts::values)
+            .any(|own| own.starts_with(path) || path.starts_with(own))
+    };
+    if let Some(path) = args.overwrite.iter().find(|path| !is_delivered(path)) {
+        out.warn(&format!(
+            "warning: --overwrite has no effect on {}, which no volume stands for",
+            path.display()
+        ));
+    }
+    for (volume, mounts) in volumes {
+        let (route, is_project) = (
+            deployment.volume_route(volume) + "/edits",
+            *volume == volume_name(&deployment.view.summary.name),
+        );
+        let history = match client.wait_for(&route).await {
+            Err(failed) if is_project && failed.code() == Some("no_such_volume") => {
+                History::default()
+            }
+            // It may be on an older node, or have a copy for each replica.
+            Err(_) if !is_project => {
+                out.warn(&format!("warning: changes to {} are not applied; see `starling volume inspect {volume}`", list(mounts.into_values())));
+                continue;
+            }
+            answer => answer?.parse()?,
+        };
+        let (own, forced) = (mounts.clone(), args.overwrite.clone());
+        let scan = tokio::task::spawn_blocking(move || Scan::new(&history, &own, &forced))
+            .await
+            .map_err(std::io::Error::other)
+            .flatten();
+        let scan = scan.map_err(|error| {
+            Complaint::new("bad_file", "cannot read the project's files")
+                .because(error)
+                .hint("run this as their owner, or on a node")
+        })?;
+        for (why, paths) in &scan.skipped {
+            out.warn(&format!("warning: {} is not delivered: {why}", list(paths.clone())));
+        }
+        if is_project && !scan.is_empty() {
+            let wanted = Reservation { copies: stack.copies.unwrap_or(1), bytes: scan.bytes() };
+            client
+                .post(&format!("{}/volume", deployment.route), &wanted, Patience::Unlimited)
+                .await?;
+        }
+        all.extend((!scan.is_empty()).then(|| Delivery { route, mounts, scan: scan.into() }));
+    }
+    for delivery in &all {
+        delivery.send(true, client).await?;
+    }
+    for delivery in &all {
+        let Report { written, differing, kept, .. } = delivery.send(false, client).await?;
+        if written > 0 {
+            out.note(&format!("changed files delivered: {written}"));
+        }
+        if !differing.is_empty() {
+            out.warn(&format!(
+                "warning: the live files differ from {}, and stay; --overwrite PATH replaces them",
+                delivery.names(&differing)
+            ));
+        }
+        if !kept.is_empty() {
+            out.warn(&format!("warning: the running project still has {}; deleting there takes `starling compose exec`", delivery.names(&kept)));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,426 @@
+//! `compose import`: takes a project over from this host's Docker.
+//!
+//! Invariant: the two never run it at once, and Docker's containers, images and volumes stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use gossip_core::container::{MountOptions, MountSpec, Pull};
+use gossip_core::spec::{ONE_OFF_LABEL, PROJECT_LABEL, Program, SERVICE_LABEL};
+use hyper::Method;
+use serde_json::{Value, json};
+use starling_agent::host::dockerd::Dockerd;
+use starling_api::file::compose::Stack;
+use starling_api::file::project::{DIRECTORY_LABEL, is_generated};
+use starling_api::file::storage::volume_name;
+use starling_api::frameworks::docker::text;
+use starling_api::frameworks::kubernetes::items;
+use starling_api::text::segment;
+use starling_api::types::Complaint;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use super::deployment::{Deployment, Renew, Translated};
+use super::down::{DownArgs, down};
+use super::up::{self, UpArgs};
+use crate::cli::errors::Failed;
+use crate::cli::image::transfer;
+use crate::cli::interrupt::Interrupts;
+use crate::cli::output::Output;
+use crate::client::{Client, Patience};
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ImportArgs {
+    /// As for `up`
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
+    copies: Option<u8>,
+    /// Return to Docker if the services are not healthy after this many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    wait_timeout: u32,
+}
+
+fn refused(why: impl ToString, hint: &str) -> Failed {
+    Complaint::new("cannot_import", "cannot import the project").because(why).hint(hint).into()
+}
+
+fn label<'a>(container: &'a Value, name: &str) -> &'a str {
+    text(&container["Config"]["Labels"][name])
+}
+
+/// The project as Docker has it.
+struct Source {
+    docker: Dockerd,
+    /// The output of `inspect`, dependencies first.
+    containers: Vec<Value>,
+    /// The volumes to copy.
+    volumes: BTreeSet<String>,
+    /// Docker's id for the name of each image.
+    images: BTreeMap<String, String>,
+}
+
+pub(super) async fn import(
+    args: ImportArgs,
+    mut deployment: Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    deployment.copies = args.copies;
+    let mut translated = deployment.translate(Renew::Nothing, client).await?;
+    if !translated.is_at_home {
+        return Err(refused(
+            "this machine is not its home node",
+            "run this on the node that has Docker",
+        ));
+    }
+    let mut source = Source::find(&deployment, &translated).await?;
+    source.select(&mut translated.stack).await?;
+    let project_volume = volume_name(&deployment.view.summary.name);
+    let is_external = |name: &String| {
+        translated
+            .stack
+            .volumes
+            .iter()
+            .any(|own| own.external && own.name.ends_with(&format!("/{name}")))
+    };
+    source.volumes.retain(|name| !(is_external(name) && deployment.view.volumes.contains(name)));
+    let existing = source
+        .volumes
+        .iter()
+        .chain([&project_volume])
+        .find(|name| deployment.view.volumes.contains(*name));
+    if let Some(name) = existing.or(deployment.view.jobs.first().map(|job| &job.spec.name)) {
+        return Err(refused(
+            format!("the cluster already has {name}"),
+            "if Docker has the data that you want, run `starling compose down -v`, and `starling volume rm --force` for what stays",
+        ));
+    }
+    up::warn(&translated, &deployment, out);
+    source.copy_images(client, out).await?;
+    let (mut interrupts, mut created) = (Interrupts::catch()?, Vec::new());
+    let take_over = async {
+        source.stop(out).await?;
+        for name in &source.volumes {
+            out.note(&format!("volume {name}: copying"));
+            created.push(name);
+            source.copy_volume(name, &deployment, client).await?;
+        }
+        deployment.refresh(client).await?;
+        up::start(&UpArgs::waiting(args.wait_timeout), translated, &mut deployment, client, out)
+            .await
+    };
+    let result = tokio::select! { result = take_over => result, exit = interrupts.next() => Err(Failed::silently(exit)) };
+    deployment.refresh(client).await.inspect_err(|_| out.warn(STAYS_STOPPED))?;
+    let result = result.and_then(|exit| source.check_running(&deployment).map(|()| exit));
+    if result.is_err() {
+        out.warn("the import failed; returning to Docker");
+        down(DownArgs::default(), &deployment, client, out)
+            .await
+            .inspect_err(|_| out.warn(STAYS_STOPPED))?;
+        source.start().await?;
+        deployment.refresh(client).await?;
+        for job in &deployment.view.jobs {
+            client.delete(&format!("/v1/jobs/{}", job.view.id)).await?;
+        }
+        created.push(&project_volume);
+    } else {
+        // The others were only a step on the way into the project volume.
+        let mounted = deployment
+            .view
+            .jobs
+            .iter()
+            .flat_map(|job| &job.spec.groups)
+            .flat_map(|group| group.volumes());
+        let mounted = BTreeSet::from_iter(mounted.map(|(name, _)| name));
+        created.retain(|name| !mounted.contains(name.as_str()));
+    }
+    for name in created.into_iter().filter(|name| deployment.view.volumes.contains(*name)) {
+        if let Err(failed) =
+            client.delete_slowly(&format!("{}?force=true", deployment.volume_route(name))).await
+        {
+            failed.report_one(out.format.failures())?;
+        }
+    }
+    let exit = result?;
+    out.note("Docker's containers are stopped, and its volumes are unchanged; do not start them again while the project runs here");
+    up::verdict(&deployment, client, out).await.map(|()| exit)
+}
+
+const STAYS_STOPPED: &str = "warning: Docker's containers stay stopped; after `starling compose down`, run `docker compose start`";
+
+impl Source {
+    async fn find(
+        deployment: &Deployment,
+        Translated { stack, home, .. }: &Translated,
+    ) -> Result<Self, Failed> {
+        let docker = match Dockerd::of_user().await {
+            None => Dockerd::of_host().await,
+            own => own,
+        };
+        let docker = docker.ok_or_else(|| {
+            refused(
+                "no Docker daemon answers this user",
+                "start it, use sudo, or set DOCKER_HOST to its Unix socket",
+            )
+        })?;
+        let (filter, mut containers) = (
+            json!({"label": [format!("{PROJECT_LABEL}={}", deployment.view.summary.name)]}),
+            Vec::new(),
+        );
+        for listed in items(
+            &docker
+                .get(&format!("/containers/json?all=1&filters={}", segment(&filter.to_string())))
+                .await?,
+        ) {
+            containers
+                .push(docker.get(&format!("/containers/{}/json", text(&listed["Id"]))).await?);
+        }
+        let position = |container: &Value| {
+            stack.jobs.iter().position(|job| {
+                job.service == label(container, SERVICE_LABEL)
+                    && label(container, ONE_OFF_LABEL) != "True"
+            })
+        };
+        if let Some(other) = containers.iter().find(|container| {
+            position(container).is_none() && container["State"]["Running"] == true
+        }) {
+            return Err(refused(
+                format!("Docker also runs {}", text(&other["Name"])),
+                "add its --profile or its file with -f, or stop it",
+            ));
+        }
+        containers.retain(|container| position(container).is_some());
+        containers.sort_by_key(position);
+        let mut directories = containers
+            .iter()
+            .filter_map(|container| std::fs::canonicalize(label(container, DIRECTORY_LABEL)).ok());
+        let own = home.directory.as_ref().and_then(|own| own.canonicalize().ok());
+        if let Some(other) = directories.find(|other| Some(other) != own.as_ref()) {
+            return Err(refused(
+                format!("Docker runs it from {}", other.display()),
+                "run this in that directory",
+            ));
+        }
+        Ok(Self { docker, containers, volumes: BTreeSet::new(), images: BTreeMap::new() })
+    }
+
+    /// Finds the images and volumes, and makes the services use them.
+    async fn select(&mut self, stack: &mut Stack) -> Result<(), Failed> {
+        let named = stack
+            .volumes
+            .iter()
+            .filter_map(|volume| Some(volume.name.split_once('/')?.1))
+            .chain(stack.replicated.values().map(String::as_str));
+        let (named, listed) = (BTreeSet::from_iter(named), self.docker.get("/volumes").await?);
+        self.volumes = items(&listed["Volumes"])
+            .map(|volume| text(&volume["Name"]))
+            .filter(|name| named.contains(name))
+            .map(str::to_owned)
+            .collect();
+        for job in &mut stack.jobs {
+            let own = Vec::from_iter(
+                self.containers
+                    .iter()
+                    .filter(|container| label(container, SERVICE_LABEL) == job.service),
+            );
+            let is_single = own.len() == 1
+                && !job.spec.global
+                && job.spec.groups.iter().all(|group| group.count == 1);
+            let Some(task) = job.spec.tasks_mut().next() else { continue };
+            if let Some(image) = task.run.image_mut() {
+                // Its tag may have moved since, and a newer database may not open the data.
+                let running = own.first().filter(|container| {
+                    text(&container["Config"]["Image"]) == image.name || job.build.is_some()
+                });
+                if let Ok(found) = self
+                    .docker
+                    .get(&format!(
+                        "/images/{}/json",
+                        running.map_or(&*image.name, |container| text(&container["Image"]))
+                    ))
+                    .await
+                    && !image.name.contains('@')
+                {
+                    self.images.insert(image.name.clone(), text(&found["Id"]).to_owned());
+                    image.pull =
+                        if image.pull == Pull::Always { Pull::Missing } else { image.pull };
+                }
+            }
+            let Program::Container(container) = &mut task.run else { continue };
+            for mount in own
+                .iter()
+                .flat_map(|own| items(&own["Mounts"]))
+                .filter(|mount| mount["Type"] == "volume")
+            {
+                let (name, target) =
+                    (text(&mount["Name"]).to_owned(), text(&mount["Destination"]).to_owned());
+                let declared = container
+                    .mounts
+                    .iter()
+                    .find(|own| own.target() == target && !own.is_anonymous());
+                if self.volumes.contains(&name)
+                    || declared.is_some_and(|own| !matches!(own, MountSpec::Volume { .. }))
+                {
+                    continue;
+                } else if !is_generated(&name) || declared.is_some() || !is_single {
+                    let why = format!("{} would lose the volume {name} at {target}", job.service);
+                    return Err(refused(
+                        why,
+                        "give it a name of up to 64 characters in the file, or scale the service to one, and run `docker compose up -d`",
+                    ));
+                }
+                self.volumes.insert(name.clone());
+                container.mounts.retain(|own| own.target() != target);
+                container.mounts.push(MountSpec::Volume {
+                    name,
+                    target,
+                    read_only: false,
+                    options: MountOptions::default(),
+                });
+            }
+        }
+        if self.containers.is_empty() && self.volumes.is_empty() && self.images.is_empty() {
+            return Err(refused(
+                "Docker has nothing of it",
+                "check its name with `docker compose ls -a`, or use `starling compose up`",
+            ));
+        }
+        let is_writer = |other: &&Value| {
+            self.containers.iter().all(|own| own["Id"] != other["Id"])
+                && items(&other["Mounts"])
+                    .any(|mount| mount["RW"] == true && self.volumes.contains(text(&mount["Name"])))
+        };
+        let running = self.docker.get("/containers/json").await?;
+        let writer = items(&running).find(is_writer);
+        writer.map_or(Ok(()), |other| {
+            Err(refused(
+                format!("{} also writes its volumes", text(&other["Names"][0])),
+                "stop that container first",
+            ))
+        })
+    }
+
+    async fn copy_images(&self, client: &mut Client, out: Output) -> Result<(), Failed> {
+        for id in BTreeSet::from_iter(self.images.values()) {
+            let archive = SyncIoBridge::new(StreamReader::new(
+                self.docker.download(&format!("/images/{id}/get")).await?,
+            ));
+            let loaded = transfer::upload(
+                "/v1/images/load",
+                None,
+                move |to| transfer::copy(archive, to),
+                client,
+                out,
+            )
+            .await?;
+            for ((name, _), image) in self
+                .images
+                .iter()
+                .filter(|(_, own)| *own == id)
+                .zip(loaded.images.first().into_iter().cycle())
+            {
+                client
+                    .post_slowly(&format!(
+                        "/v1/images/tag?name={}&to={}",
+                        segment(&image.id.to_string()),
+                        segment(name)
+                    ))
+                    .await?;
+                out.note(&format!("image {name}: copied"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn post(&self, container: &Value, action: &str, body: Value) -> Result<(), Failed> {
+        Ok(self
+            .docker
+            .call(Method::POST, &format!("/containers/{}/{action}", text(&container["Id"])), body)
+            .await
+            .map(drop)?)
+    }
+
+    /// Docker would start a stopped container with `always` after a reboot.
+    async fn replace_always(&self, container: &Value, policy: &str) -> Result<(), Failed> {
+        match container["HostConfig"]["RestartPolicy"]["Name"] == "always" {
+            true => {
+                self.post(container, "update", json!({"RestartPolicy": {"Name": policy}})).await
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Value> {
+        self.containers.iter().filter(|container| container["State"]["Running"] == true)
+    }
+
+    async fn stop(&self, out: Output) -> Result<(), Failed> {
+        for container in self.containers.iter().rev() {
+            out.note(&format!("{}: stopping in Docker", label(container, SERVICE_LABEL)));
+            self.replace_always(container, "unless-stopped").await?;
+            self.post(container, "stop", Value::Null).await?;
+        }
+        Ok(())
+    }
+
+    /// One failure does not keep the others stopped.
+    async fn start(&self) -> Result<(), Failed> {
+        let mut result = Ok(());
+        for container in &self.containers {
+            result = result.and(self.replace_always(container, "always").await);
+        }
+        for container in self.running() {
+            // An interrupted stop may still be under way.
+            result = result.and(self.post(container, "restart", Value::Null).await);
+        }
+        result
+    }
+
+    fn check_running(&self, deployment: &Deployment) -> Result<(), Failed> {
+        let mut failed = deployment
+            .view
+            .jobs
+            .iter()
+            .filter(|job| job.view.state == starling_core::view::JobState::Failed);
+        let failed = failed.find(|job| {
+            self.running().any(|container| label(container, SERVICE_LABEL) == job.service)
+        });
+        failed.map_or(Ok(()), |job| {
+            Err(refused(
+                format!("{} has failed", job.service),
+                "try it with `starling compose up` to see its output",
+            ))
+        })
+    }
+
+    /// Docker reads a volume only through a container. This one is never started.
+    async fn copy_volume(
+        &self,
+        name: &str,
+        deployment: &Deployment,
+        client: &mut Client,
+    ) -> Result<(), Failed> {
+        let images = self.docker.get("/images/json").await?;
+        let mount = json!({"Type": "volume", "Source": name, "Target": "/.volume", "ReadOnly": true, "VolumeOptions": {"NoCopy": true}});
+        let config = json!({"Image": images[0]["Id"], "Cmd": ["none"], "HostConfig": {"Mounts": [mount], "NetworkMode": "none"}});
+        let reader = format!(
+            "/containers/{}",
+            text(&self.docker.call(Method::POST, "/containers/create", config).await?["Id"])
+        );
+        let copied = async {
+            let archive =
+                self.docker.download(&format!("{reader}/archive?path=/.volume/.")).await?;
+            client
+                .upload(
+                    &format!("{}/import", deployment.volume_route(name)),
+                    archive,
+                    Patience::Unlimited,
+                )
+                .await?
+                .next()
+                .await
+        };
+        let copied = copied.await;
+        // `v` deletes only the volumes that its image declares, because the other is mounted by name.
+        self.docker.call(Method::DELETE, &format!("{reader}?v=1"), Value::Null).await?;
+        copied.map(drop)
+    }
+}

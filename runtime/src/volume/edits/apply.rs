@@ -1,0 +1,240 @@
+//! The volume's side of a delivery. All contents are on disk before the first file changes.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek as _};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::time::{Duration, UNIX_EPOCH};
+
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Stat, Uid};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::{Action, Edit, Edits, History, Version, hash, is_within};
+use crate::volume::subtree::{self, Staging};
+use crate::volume::{ownership, tree};
+
+const LIST_BYTES_MAX: u64 = 64 << 20;
+const LINK_BYTES_MAX: u64 = 4096;
+/// Each list of a report is cut here.
+const NAMES_MAX: usize = 50;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub written: usize,
+    /// Both sides have changed these. Nothing is written then.
+    pub conflicts: Vec<String>,
+    /// It is not known which side has changed these.
+    pub differing: Vec<String>,
+    /// The checkout no longer has these.
+    pub kept: Vec<String>,
+}
+
+struct Live {
+    handle: OwnedFd,
+    stat: Stat,
+    version: Version,
+}
+
+impl Live {
+    fn of(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<Self>> {
+        let handle = match subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW) {
+            Err(Errno::NOENT) => return Ok(None),
+            handle => handle?,
+        };
+        let stat = rustix::fs::fstat(&handle)?;
+        Ok(Some(Self { version: Version::read(&handle, &stat)?, handle, stat }))
+    }
+}
+
+fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
+    Ok(tree::names(directory.as_fd())?.iter().all(|name| name == Staging::NAME.as_bytes()))
+}
+
+/// Reads the output of [`Scan::write`](super::Scan::write), whose paths must start with `prefix`.
+pub fn apply(
+    root: BorrowedFd<'_>,
+    history: &mut History,
+    prefix: &str,
+    is_check: bool,
+    input: impl Read,
+) -> io::Result<Report> {
+    let mut archive = tar::Archive::new(input);
+    let mut entries = archive.entries()?.raw(true);
+    let mut next = || entries.next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
+    let edits: Edits = serde_json::from_reader(BufReader::new(next()?.take(LIST_BYTES_MAX)))?;
+    let is_plain = |path: &str| {
+        path.is_empty() || path.split('/').all(|name| !["", ".", ".."].contains(&name))
+    };
+    if let Some(path) = edits.files.keys().find(|path| !path.starts_with(prefix) || !is_plain(path))
+    {
+        return Err(io::Error::other(format!("{path:.200} is no path of a checkout")));
+    }
+    if is_check || edits.files.values().all(|edit| edit.action == Action::Record) {
+        let report = compare(root, history, &edits)?;
+        if !is_check {
+            record(history, edits);
+        }
+        return Ok(report);
+    }
+    let _staging = Staging::new(root)?;
+    let staged = subtree::open_at(root, Staging::NAME, OFlags::DIRECTORY)?;
+    let numbered =
+        || edits.files.iter().enumerate().map(|(at, (path, edit))| (at.to_string(), path, edit));
+    let at =
+        |path: &str, error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
+    for (name, path, edit) in numbered().filter(|(.., edit)| edit.has_content()) {
+        stage(&staged, &name, edit, next()?).map_err(|error| at(path, error))?;
+    }
+    rustix::fs::syncfs(&staged)?;
+    let report = compare(root, history, &edits)?;
+    if report.conflicts.is_empty() {
+        for (name, path, edit) in numbered().filter(|(.., edit)| edit.action != Action::Record) {
+            let has_new_mode =
+                history.files.get(path).is_some_and(|old| old.version.mode != edit.version.mode);
+            let target =
+                Target { root, path, has_new_mode, is_mounted: edits.mounts.contains(path) };
+            target.write(edit, (&staged, &name)).map_err(|error| at(path, error))?;
+        }
+        rustix::fs::syncfs(&staged)?;
+        record(history, edits);
+    }
+    Ok(report)
+}
+
+fn record(history: &mut History, Edits { at, mounts, files, .. }: Edits) {
+    history.unknown.retain(|top| {
+        !mounts.iter().any(|mount| {
+            files.contains_key(mount) && (is_within(top, mount) || is_within(mount, top))
+        })
+    });
+    files.into_iter().for_each(|(path, edit)| history.record(path, edit.version, at));
+}
+
+fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result<Report> {
+    let mut report = Report::default();
+    for (path, edit) in &edits.files {
+        let (live, mut is_blocked) = match Live::of(root, path) {
+            Err(error)
+                if matches!(Errno::from_io_error(&error), Some(Errno::LOOP | Errno::NOTDIR)) =>
+            {
+                (None, true)
+            }
+            live => (live?, false),
+        };
+        let mut content = live.as_ref().map(|live| live.version.content());
+        let old = history.files.get(path).map(|old| old.version.content());
+        if let Some(live) =
+            live.filter(|live| live.version.kind().is_dir() != edit.version.kind().is_dir())
+        {
+            // A mount whose file was missing has left an empty directory.
+            is_blocked = !live.version.kind().is_dir() || !is_empty(&live.handle)?;
+            content = content.and(old);
+        }
+        match edit.action {
+            _ if content == Some(edit.version.content()) && !is_blocked => {}
+            Action::Record => report.differing.push(path.clone()),
+            _ if is_blocked || (edit.action == Action::Write && content != old) => {
+                report.conflicts.push(path.clone())
+            }
+            _ => report.written += usize::from(edit.has_content()),
+        }
+    }
+    let exists =
+        |path: &&String| subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
+    report.kept = edits.deleted.iter().filter(exists).take(NAMES_MAX).cloned().collect();
+    report.conflicts.truncate(NAMES_MAX);
+    report.differing.truncate(NAMES_MAX);
+    Ok(report)
+}
+
+fn stage(directory: &OwnedFd, name: &str, edit: &Edit, mut content: impl Read) -> io::Result<()> {
+    let found = if edit.version.kind().is_symlink() {
+        let mut target = Vec::new();
+        content.take(LINK_BYTES_MAX).read_to_end(&mut target)?;
+        rustix::fs::symlinkat(&target[..], directory, name)?;
+        hash(&target[..])?
+    } else {
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file =
+            File::from(rustix::fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?);
+        io::copy(&mut content, &mut file)?;
+        file.set_modified(
+            UNIX_EPOCH + Duration::from_secs(edit.version.modified.try_into().unwrap_or(0)),
+        )?;
+        file.rewind()?;
+        hash(file)?
+    };
+    (found == edit.version.hash)
+        .then_some(())
+        .ok_or_else(|| io::Error::other("it changed while it was sent"))
+}
+
+struct Target<'a> {
+    root: BorrowedFd<'a>,
+    path: &'a str,
+    has_new_mode: bool,
+    is_mounted: bool,
+}
+
+impl Target<'_> {
+    /// A file keeps the owner and the mode that a task gave it.
+    fn write(&self, edit: &Edit, (staged, name): (&OwnedFd, &str)) -> io::Result<()> {
+        let (mut live, kind) = (Live::of(self.root, self.path)?, edit.version.kind());
+        if kind.is_dir() {
+            ownership::create_below(&self.root.try_clone_to_owned()?, self.path)?;
+            let created =
+                live.is_none().then(|| subtree::open_at(self.root, self.path, OFlags::PATH));
+            return created.map_or(Ok(()), |directory| {
+                set_access(&directory?, edit.owner, edit.version.mode)
+            });
+        }
+        let (parent, own_name) = subtree::parent(self.root, self.path)?;
+        if live
+            .take_if(|live| live.version.kind() != kind)
+            .is_some_and(|live| live.version.kind().is_dir())
+        {
+            rustix::fs::unlinkat(&parent, own_name, AtFlags::REMOVEDIR)?;
+        }
+        let owner = live.as_ref().map_or(edit.owner, |live| (live.stat.st_uid, live.stat.st_gid));
+        let mode = live
+            .as_ref()
+            .filter(|_| !self.has_new_mode)
+            .map_or(edit.version.mode, |live| live.version.mode);
+        match live {
+            Some(live) if live.version.hash == edit.version.hash => {
+                set_access(&live.handle, owner, mode)
+            }
+            // A container that mounts the file itself would keep the old inode.
+            Some(live) if self.is_mounted && kind.is_file() => {
+                let mut file = subtree::reopen(&live.handle, OFlags::WRONLY)?;
+                let length = io::copy(
+                    &mut subtree::open(staged.as_fd(), name)?.ok_or(io::ErrorKind::NotFound)?,
+                    &mut file,
+                )?;
+                file.set_len(length)?;
+                set_access(&live.handle, owner, mode)
+            }
+            _ => {
+                set_access(
+                    &subtree::open_at(staged.as_fd(), name, OFlags::PATH | OFlags::NOFOLLOW)?,
+                    owner,
+                    mode,
+                )?;
+                Ok(rustix::fs::renameat(staged, name, parent, own_name)?)
+            }
+        }
+    }
+}
+
+fn set_access(handle: &OwnedFd, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
+    if rustix::process::geteuid().is_root() && uid.max(gid) < u32::MAX {
+        rustix::fs::chownat(
+            handle,
+            "",
+            Some(Uid::from_raw(uid)),
+            Some(Gid::from_raw(gid)),
+            AtFlags::EMPTY_PATH,
+        )?;
+    }
+    if subtree::kind(handle)?.is_symlink() { Ok(()) } else { ownership::set_mode(handle, mode) }
+}

@@ -1,0 +1,220 @@
+//! The checkout's side of a delivery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, Mode, OFlags};
+
+use super::{Action, Edit, Edits, FILES_MAX, History, Version, is_within, join, now_ms};
+use crate::volume::archive::{Exact, empty_header};
+use crate::volume::subtree::{ENTRY_BYTES, split};
+
+/// A larger file with the recorded size and time is not read again.
+const ALWAYS_READ_BYTES: u64 = 64 << 10;
+const DELETED_MAX: usize = 100;
+
+/// How a checkout differs from what a volume has received.
+#[derive(Debug, Default)]
+pub struct Scan {
+    edits: Edits,
+    sources: BTreeMap<String, PathBuf>,
+    /// What is not delivered, by reason.
+    pub skipped: BTreeMap<&'static str, Vec<PathBuf>>,
+}
+
+impl Scan {
+    /// `mounts` has the checkout's path for each path of the volume. Files at or below those to
+    /// `overwrite` are sent in any case.
+    pub fn new(
+        history: &History,
+        mounts: &BTreeMap<String, PathBuf>,
+        overwrite: &[PathBuf],
+    ) -> io::Result<Self> {
+        let edits =
+            Edits { at: now_ms(), mounts: mounts.keys().cloned().collect(), ..Edits::default() };
+        let mut scan = Self { edits, ..Self::default() };
+        for (top, source) in mounts {
+            scan.mount(history, (top, source), overwrite)?;
+        }
+        Ok(scan)
+    }
+
+    fn skip(&mut self, why: &'static str, source: &Path) {
+        self.skipped.entry(why).or_default().push(source.to_owned());
+    }
+
+    fn mount(
+        &mut self,
+        history: &History,
+        (top, mounted): (&str, &Path),
+        overwrite: &[PathBuf],
+    ) -> io::Result<()> {
+        let is_first = !history.files.contains_key(top) && !history.is_unknown(top);
+        let (mut left, mut seen, mut listed) =
+            (vec![(top.to_owned(), mounted.to_owned())], BTreeSet::new(), BTreeSet::new());
+        while let Some((path, source)) = left.pop() {
+            seen.insert(path.clone());
+            let is_forced = overwrite.iter().any(|forced| source.starts_with(forced));
+            let is_untracked = history.untracked.iter().any(|above| is_within(&path, above));
+            if is_untracked && path == top && source.exists() {
+                self.skip(
+                    "it has too many files to look for edits; name them with --overwrite",
+                    mounted,
+                );
+            }
+            let is_wanted = !is_untracked
+                || is_forced
+                || overwrite.iter().any(|forced| forced.starts_with(&source));
+            if !is_wanted || (path != top && self.edits.mounts.contains(&path)) {
+                continue;
+            }
+            let children = match seen.len() > FILES_MAX {
+                true => Err(io::Error::other(format!("the mount has over {FILES_MAX} files"))),
+                false => self.entry(history, (&path, &source), is_forced),
+            };
+            match children {
+                Ok(names) => {
+                    left.extend(names.iter().map(|name| (join(&path, name), source.join(name))));
+                    listed.extend((!names.is_empty()).then_some(path));
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // A service must not start on a part of its data.
+                Err(error) if is_first || is_forced => {
+                    return Err(io::Error::other(format!("{}: {error}", source.display())));
+                }
+                Err(_)
+                    if history.files.get(&path).is_some_and(|old| changed_at(&source) < old.at) => {
+                }
+                Err(_) => self.skip("it cannot be read, or its mount has too many files", &source),
+            }
+        }
+        let deleted = history
+            .files
+            .keys()
+            .filter(|path| !seen.contains(*path) && listed.contains(split(path).0));
+        self.edits.deleted.extend(deleted.take(DELETED_MAX).cloned());
+        Ok(())
+    }
+
+    /// Returns the names in a directory.
+    fn entry(
+        &mut self,
+        history: &History,
+        (path, source): (&str, &Path),
+        is_forced: bool,
+    ) -> io::Result<Vec<String>> {
+        // A mount follows a link, as it does on the host.
+        let links =
+            if self.edits.mounts.contains(path) { OFlags::empty() } else { OFlags::NOFOLLOW };
+        let handle =
+            rustix::fs::open(source, OFlags::PATH | OFlags::CLOEXEC | links, Mode::empty())?;
+        let (stat, old) =
+            (rustix::fs::fstat(&handle)?, history.files.get(path).filter(|_| !is_forced));
+        let is_same = |old: &Version| {
+            old.size > ALWAYS_READ_BYTES
+                && (old.mode, old.size, old.modified)
+                    == (stat.st_mode, stat.st_size.cast_unsigned(), stat.st_mtime)
+        };
+        let version = old
+            .map(|old| old.version)
+            .filter(is_same)
+            .map_or_else(|| Version::read(&handle, &stat), Ok)?;
+        let is_executable = |version: Version| version.mode & 0o100 != 0;
+        let action = match old {
+            _ if !matches!(
+                version.kind(),
+                FileType::RegularFile | FileType::Directory | FileType::Symlink
+            ) =>
+            {
+                None
+            }
+            _ if is_forced => Some(Action::Overwrite),
+            None if history.is_unknown(path) => Some(Action::Record),
+            Some(old)
+                if old.version.content() == version.content()
+                    && is_executable(old.version) == is_executable(version) =>
+            {
+                None
+            }
+            Some(old)
+                if changed_at(source) < old.at
+                    && (old.former.contains(&version.hash)
+                        || version.modified < old.version.modified) =>
+            {
+                self.skip(
+                    "another checkout has delivered a newer version; --overwrite replaces that",
+                    source,
+                );
+                None
+            }
+            _ => Some(Action::Write),
+        };
+        if let Some(action) = action {
+            self.edits.files.insert(
+                path.to_owned(),
+                Edit { version, owner: (stat.st_uid, stat.st_gid), action },
+            );
+            self.sources.insert(path.to_owned(), source.to_owned());
+        }
+        let mut names = Vec::new();
+        for entry in
+            version.kind().is_dir().then(|| source.read_dir()).transpose()?.into_iter().flatten()
+        {
+            match entry?.file_name().into_string() {
+                Ok(name) => names.push(name),
+                Err(name) => self.skip("its name is not UTF-8", &source.join(name)),
+            }
+        }
+        Ok(names)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.edits.files.is_empty() && self.edits.deleted.is_empty()
+    }
+
+    /// The space that it needs in the volume.
+    pub fn bytes(&self) -> u64 {
+        self.edits
+            .files
+            .values()
+            .filter(|edit| edit.has_content())
+            .map(|edit| edit.version.size.max(ENTRY_BYTES))
+            .sum()
+    }
+
+    /// A check needs no contents.
+    pub fn write(&self, is_check: bool, output: impl Write) -> io::Result<()> {
+        let mut archive = tar::Builder::new(output);
+        let mut add = |size: u64, content: &mut dyn Read| {
+            let mut header = empty_header(tar::EntryType::Regular);
+            header.set_size(size);
+            archive.append_data(&mut header, "edit", content)
+        };
+        let list = serde_json::to_vec(&self.edits)?;
+        add(list.len() as u64, &mut &list[..])?;
+        for (path, Edit { version, .. }) in
+            self.edits.files.iter().filter(|(_, edit)| !is_check && edit.has_content())
+        {
+            if version.kind().is_symlink() {
+                let target = self.sources[path].read_link()?.into_os_string().into_encoded_bytes();
+                add(target.len() as u64, &mut &target[..])?;
+            } else {
+                add(version.size, &mut Exact(File::open(&self.sources[path])?.take(version.size)))?;
+            }
+        }
+        archive.into_inner()?.flush()
+    }
+}
+
+fn changed_at(source: &Path) -> i64 {
+    let time = |found: std::fs::Metadata| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000;
+    [source.symlink_metadata(), source.metadata()]
+        .into_iter()
+        .flatten()
+        .map(time)
+        .max()
+        .unwrap_or(0)
+}
