@@ -116,6 +116,9 @@ test("a Compose project is deployed with variables, stopped, started and removed
   await dashboard.button("plan").click();
   const warnings = page.getByTestId("warnings").locator("p");
   await expect(warnings).toHaveText([/DB_PASSWORD/, /REGION/]);
+  const verdict = page.getByTestId("verdict");
+  const fix = "starling compose up --copies 2";
+  await expect(verdict.locator("code")).toHaveText(fix);
   await dashboard.audit("deploy-warnings");
 
   await page.locator("[name=variables]").fill("# comment\nDB_PASSWORD=a=b $c #d");
@@ -124,12 +127,16 @@ test("a Compose project is deployed with variables, stopped, started and removed
   await dashboard.button("apply").click();
   await expect(page.getByTestId("apply").locator("[data-outcome=started]")).toBeVisible();
   await expect(warnings).toHaveText([/REGION/]);
+  await expect(verdict.locator("code")).toHaveText(fix);
   const { spec } = await cluster.job("shop-db");
   expect(tasksOf(spec)[0]?.env).toEqual({ PASSWORD: "a=b $c #d", REGION: "" });
 
   await page.getByRole("link", { name: "shop-db" }).click();
   await page.getByRole("link", { name: "shop", exact: true }).click();
   await expect(dashboard.rows()).toHaveCount(1);
+  await expect(verdict).toContainText(/^shop .* n1.* shop-db/);
+  await expect(verdict.locator("code")).toHaveText(fix);
+  await expect(verdict).toContainClass("neutral");
   await dashboard.audit("project");
   await dashboard.act("stop");
   await expect(dashboard.rows().locator("[data-state=stopped]")).toBeVisible();

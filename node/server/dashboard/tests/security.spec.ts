@@ -27,6 +27,10 @@ test("markup in names, labels, logs and errors stays text", async ({
     const body = await (await route.fetch()).text();
     await route.fulfill({ body: body.replace(/"(n2|web\.1)"/g, JSON.stringify(MARKUP)) });
   });
+  // A verdict quotes host paths from the user's file.
+  const verdict = { survives: false, pending: false, text: `uses ${MARKUP}; \`${MARKUP}\`` };
+  const project = { name: MARKUP, namespace: "default", copies: 2, verdict };
+  await page.route(/\/v1\/projects$/, (route) => route.fulfill({ json: { items: [project] } }));
   await dashboard.open();
 
   const missing = `/jobs/${encodeURIComponent(MARKUP)}`;
@@ -38,6 +42,8 @@ test("markup in names, labels, logs and errors stays text", async ({
     await dashboard.go(path);
     await expectText();
   }
+  await dashboard.go("/jobs");
+  await expectText("[data-testid=verdict].warn code");
   await dashboard.go("/jobs/web/logs");
   await expectText("[role=log]");
   await page.getByRole("searchbox").fill("<img");

@@ -230,9 +230,24 @@ export interface JobReport {
   forecast: { places: Record<string, number>; open: number; declines: NodeReason[] } | null;
 }
 
+export interface Verdict {
+  survives: boolean;
+  pending: boolean;
+  /** Follows the name of a project or a file, and includes the fix. */
+  text: string;
+}
+
+export interface ProjectSummary {
+  name: string;
+  namespace: string;
+  copies?: number | null;
+  verdict?: Verdict | null;
+}
+
 export interface ApplyReport {
   items: JobReport[];
   warnings?: string[];
+  verdict?: Verdict;
 }
 
 export interface Framework {

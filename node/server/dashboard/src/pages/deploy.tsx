@@ -7,6 +7,7 @@ import type { ApplyReport, Failure } from "../api/types";
 import { Empty, ErrorBox, withCode } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { Sliced } from "../components/paged";
+import { VerdictLine } from "../components/verdict";
 import * as format from "../format";
 import { useRoute } from "../router";
 import { parseVariables } from "../variables";
@@ -129,6 +130,7 @@ function DeployForm({ project }: { project: string }) {
       {outcome?.items && (
         <section class="stack" aria-live="polite" data-testid={outcome.step}>
           <h2>{outcome.step === "diff" ? "Plan" : "Result"}</h2>
+          <VerdictLine subject="This deployment" verdict={outcome.verdict} />
           <Warnings warnings={outcome.warnings} />
           <Sliced items={outcome.items}>
             {(items) =>

@@ -1,18 +1,22 @@
 // The list of jobs, grouped by Compose project.
 
 import { Fragment } from "preact";
+import { usePoll } from "../api/poll";
 import { useHasRole, useNamespace } from "../api/session";
-import type { Job } from "../api/types";
+import type { Job, ProjectSummary } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { Paged } from "../components/paged";
 import { Table } from "../components/table";
+import { VerdictLine } from "../components/verdict";
 import * as format from "../format";
 import { href, updateQuery, useRoute } from "../router";
 import { JobBadges, progressText } from "./job/summary";
 import { PROJECT_LABEL, ProjectActions, ProjectLink, projectOf } from "./project";
 
 const SERVICE_LABEL = "com.docker.compose.service";
+/** Each request makes the agent evaluate the loss of every node. */
+const VERDICT_POLL_MS = 10_000;
 
 /** Jobs outside a project come first, under the empty name. */
 function byProject(jobs: Job[]): [string, Job[]][] {
@@ -65,6 +69,12 @@ function ProjectHeading({ jobs: [first], all }: { jobs: Job[]; all: boolean }) {
   );
 }
 
+function ProjectVerdict({ name, projects }: { name: string; projects?: ProjectSummary[] }) {
+  const summary = projects?.find((project) => format.qualifiedName(project) === name);
+  const wantsFailover = (summary?.copies ?? 1) > 1;
+  return <VerdictLine subject={name} verdict={summary?.verdict} wantsFailover={wantsFailover} />;
+}
+
 export function JobsPage() {
   const { query } = useRoute();
   const canDeploy = useHasRole("deployer");
@@ -73,6 +83,7 @@ export function JobsPage() {
   const project = name ? { name, namespace: query.get("namespace") ?? ownNamespace } : undefined;
   const all = query.has("all");
   const labels = project && `${PROJECT_LABEL}=${project.name}`;
+  const projects = usePoll<{ items: ProjectSummary[] }>("/projects", VERDICT_POLL_MS).data?.items;
   // Projects in different namespaces can have the same name.
   const groupsOf = (jobs: Job[]) =>
     byProject(jobs.filter((job) => !project || job.namespace === project.namespace));
@@ -111,6 +122,7 @@ export function JobsPage() {
             groupsOf(jobs).map(([name, members]) => (
               <Fragment key={name}>
                 {!project && <ProjectHeading jobs={members} all={all} />}
+                <ProjectVerdict name={name} projects={projects} />
                 <JobTable project={name} jobs={members} />
               </Fragment>
             ))
