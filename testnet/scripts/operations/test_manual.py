@@ -18,7 +18,7 @@ from .manual import Page, Site
 from .receivers import recorder
 from .steps import problems
 
-VOLUME = "visits_data"
+VOLUME = "visits.starling"
 ALERTS = "/alerts"
 TIMEOUT = 90
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": S3_KEY_ID, "AWS_SECRET_ACCESS_KEY": S3_SECRET}
