@@ -2,6 +2,7 @@
 
 The word `docker` selects a test of Docker as the builder, which runs only on request.
 `corpus DIR` instead compares how Starling and Docker Compose read each project under DIR.
+`survival DIR` destroys the host of each project under DIR, and checks its failover verdict.
 """
 
 import shutil
@@ -19,6 +20,7 @@ from ..common import (
 from ..common.hosts import CAPACITY
 from ..common.suite import run_suite
 from .corpus import compare_corpus
+from .survival.runner import run_survival
 
 
 def run_corpus() -> int:
@@ -42,6 +44,8 @@ def run_corpus() -> int:
 
 
 if __name__ == "__main__":
+    if "survival" in sys.argv:
+        run_main(run_survival)
     if "corpus" in sys.argv:
         run_main(run_corpus)
     run_suite("compose", __doc__)

@@ -17,10 +17,15 @@ CONFIG = ["--profile", "*", "config", "--format", "json"]
 ABSENT = "<absent>"
 
 
-def compare_corpus(directory: Path, docker_compose: Path, agent: Agent, report: Report) -> None:
+def find_projects(directory: Path) -> list[Path]:
     projects = sorted({file.parent for name in FILE_NAMES for file in directory.rglob(name)})
     if not projects:
         raise Failure(f"there is no Compose file under {directory}")
+    return projects
+
+
+def compare_corpus(directory: Path, docker_compose: Path, agent: Agent, report: Report) -> None:
+    projects = find_projects(directory)
     translated = 0
     for project in projects:
         name = str(project.relative_to(directory))

@@ -1,0 +1,1 @@
+"""Checks the failover verdict of each project in a directory against the loss of its host."""
