@@ -39,6 +39,9 @@ pub(crate) enum ScriptedBench {
     /// Replicated volumes beside a directory, and backups beside restic
     #[command(disable_help_flag = true)]
     Storage(Script),
+    /// A Compose project's failover after its host is lost
+    #[command(disable_help_flag = true)]
+    Projects(Script),
     /// Offers, task throughput and fairness
     #[command(disable_help_flag = true)]
     Frameworks(Script),
@@ -64,6 +67,7 @@ pub(crate) fn bench(which: &ScriptedBench) -> Result<Report, Complaint> {
         ScriptedBench::Plan(script) => run("bench_plan", script),
         ScriptedBench::Storage(script) => run("bench_storage", script),
         ScriptedBench::Volumes(script) => run("bench_volumes", script),
+        ScriptedBench::Projects(script) => run("bench_projects", script),
         ScriptedBench::Frameworks(script) => run("bench_frameworks", script),
         ScriptedBench::Network(script) => run("bench_network", script),
         ScriptedBench::Docker(script) => run("bench_docker", script),
