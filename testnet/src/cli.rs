@@ -173,6 +173,9 @@ pub(crate) enum Command {
     /// Destroy the shop's database host, then all hosts, and count the orders
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet survive")]
     Survive(Script),
+    /// Test Compose projects with --copies: failover, conversion, edits and imports from Docker
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet projects wordpress")]
+    Projects(Script),
     /// Test backups and restores with restic
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet backups recovery")]
     Backups(Script),

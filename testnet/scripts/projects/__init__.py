@@ -1,0 +1,1 @@
+"""End-to-end tests of Compose projects that survive their node."""

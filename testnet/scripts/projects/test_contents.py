@@ -1,0 +1,82 @@
+"""What the project's volume keeps, what each service sees of it, and how it grows."""
+
+from ..common import wait_until
+from ..compose.steps import eventually, home_project, service
+from .steps import TIMEOUT, append, contents, project_volume, running
+
+GIB = 1 << 30
+
+
+def test_down_deletes_only_what_docker_would(cluster):
+    project = home_project(cluster, "down")
+    files = ["/named/rows", "/anonymous/rows", "/relative/rows"]
+    db = service(volumes=["named:/named", "/anonymous", "./data:/relative"])
+    project.define({"db": db}, volumes={"named": None})
+    project.up("--copies=2")
+    append(project, "db", files, "kept")
+
+    project.compose("down")
+    # Docker Compose would mount the outdated ./data.
+    assert project.through("docker", "up", "-d", check=False).returncode != 0
+    assert running(cluster.first, project) == set()
+    project.up()
+    assert contents(project, "db", files) == dict.fromkeys(files, "kept")
+
+    project.compose("down", "-v")
+    project.cli("volume", "prune", "--force")
+    project.up()
+    assert contents(project, "db", files) == dict.fromkeys(files, "") | {"/relative/rows": "kept"}
+    assert project_volume(cluster, project).view()["replication"]["copies"] == 2
+
+
+def test_a_service_sees_only_its_own_mounts(cluster):
+    project = home_project(cluster, "links")
+    project.write({"shared/inner/own": "", "private/secret": ""})
+    outside = cluster.write("outside", {"secret": ""})
+    mounts = {"outer": "./shared", "inner": "./shared/inner", "private": "./private"}
+    project.define({name: service(volumes=[f"{path}:/mnt"]) for name, path in mounts.items()})
+    project.up("--copies=2")
+    assert project.sh("outer", "find /mnt -type f") == "/mnt/inner/own"
+    assert project.sh("inner", "ls -A /mnt") == "own"
+
+    project.compose("stop", "inner")
+    for target in ("../private", outside):
+        project.sh("outer", f"rm -r /mnt/inner; ln -s {target} /mnt/inner")
+        project.error("compose", "up", "-d", "inner")
+        assert running(cluster.first, project) == {"outer", "private"}
+
+    # An edit does not follow the link either.
+    project.write({"shared/inner/edit": "new"})
+    project.compose("up", "-d", "outer", check=False)
+    assert [path.name for path in outside.iterdir()] == ["secret"]
+
+    project.sh("outer", "rm -r /mnt/inner; mkdir /mnt/inner")
+    project.up()
+    assert project.sh("inner", "ls -A /mnt") == "edit"
+
+
+def test_the_cluster_default_gives_new_projects_a_volume_that_grows(cluster):
+    old, new = (home_project(cluster, name) for name in ("old", "new"))
+    for project in (old, new):
+        project.define({"db": service(volumes=["db:/db"])}, volumes={"db": None})
+    old.up()
+    cluster.first.cli("cluster", "configure", "--compose-copies=2")
+    assert old.up() == []
+    new.up()
+    cluster.configure(compose_copies=1)
+    volume = project_volume(cluster, new)
+    assert set(cluster.volumes()) == {"old_db", volume.name}
+    assert volume.view()["replication"]["size"] == GIB
+
+    def capacity():
+        blocks, block_size = new.sh("db", "stat -fc '%b %S' /db").split()
+        return int(blocks) * int(block_size)
+
+    append(new, "db", ["/db/rows"], "kept")
+    new.sh("db", f"fallocate -l {GIB * 3 // 4} /db/ballast")
+    wait_until("the volume to grow", lambda: capacity() > GIB, TIMEOUT)
+    assert volume.view()["replication"]["size"] == 2 * GIB
+    assert new.sh("db", "cat /db/rows") == "kept"
+
+    new.compose("down", "-v")
+    eventually("volumes", lambda: set(cluster.volumes()), {"old_db"})

@@ -1,0 +1,75 @@
+"""Converting a running project to a replicated volume and back."""
+
+import os
+import subprocess
+
+from ..common import run, wait_until
+from ..compose.steps import home_project, service
+from .steps import TIMEOUT, append, contents, project_volume, running, wait_for_verdict
+
+# The image declares /data.
+FILES = ["/named/rows", "/data/rows", "/relative/rows", "/state.txt"]
+# Copying the ballast takes long enough to be interrupted.
+FILL = """
+cd /relative; head -c 48000000 /dev/urandom >ballast
+chown app:staff ballast; chmod 640 ballast; ln -s ballast link
+"""
+FINGERPRINT = "cd /relative; stat -c '%N %u %g %a' *; md5sum ballast"
+
+
+def cut_power_during_copy(cluster, project, flag):
+    home = cluster.first
+
+    def copies():
+        return {path for path, _, files in os.walk(home.path(home.disk)) if "ballast" in files}
+
+    run("sync", "--file-system", home.path(home.disk))
+    before = copies()
+    with subprocess.Popen(project.argv("compose", "up", "-d", flag)) as up:
+        try:
+            wait_until("the copy to begin", lambda: copies() - before, TIMEOUT, interval=0.005)
+        finally:
+            home.power_off()
+    assert up.returncode != 0
+    cluster.recover()
+
+
+def test_there_and_back_through_power_cuts(cluster):
+    home, project = cluster.first, home_project(cluster, "convert")
+    volume = project_volume(cluster, project)
+    project.write({"state.txt": ""})
+    mounts = ["named:/named", "./data:/relative", "./state.txt:/state.txt"]
+    db = service(image="stateful", restart="always", volumes=mounts)
+    project.define({"db": db}, volumes={"named": None})
+    project.up()
+    project.sh("db", FILL)
+    append(project, "db", FILES, "plain")
+    fingerprint = project.sh("db", FINGERPRINT)
+
+    def expect_data(words):
+        assert contents(project, "db", FILES) == dict.fromkeys(FILES, words)
+        assert project.sh("db", FINGERPRINT) == fingerprint
+
+    def in_checkout(name):
+        return (project.files / name).read_text().split()
+
+    # The agent resumes this conversion without a command.
+    cut_power_during_copy(cluster, project, "--copies=2")
+    wait_for_verdict(home, project, survives=True)
+    wait_until("db", lambda: any(running(host, project) for host in cluster.hosts), TIMEOUT)
+    expect_data("plain")
+    append(project, "db", FILES, "replicated")
+    assert in_checkout("data/rows") == in_checkout("state.txt") == ["plain"]
+    assert "convert_named" in cluster.volumes()
+    volume.wait_healthy()
+
+    # The user repeats this one.
+    cut_power_during_copy(cluster, project, "--copies=1")
+    project.up("--copies=1")
+    expect_data("plain replicated")
+    append(project, "db", FILES, "back")
+    assert in_checkout("data/rows") == in_checkout("state.txt") == ["plain", "replicated", "back"]
+    assert in_checkout("data.old/rows") == ["plain"]
+    assert any(name.startswith("convert_named.old-") for name in cluster.volumes())
+    wait_until("a plain volume", lambda: not volume.view().get("replication"), TIMEOUT)
+    assert project.up() == []
