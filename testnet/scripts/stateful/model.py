@@ -21,6 +21,8 @@ class Volume:
     records: dict[str, int] = field(default_factory=dict)
     # Whether the user removed all that refers to the volume. A prune then deletes it explicitly.
     unused: bool = False
+    # Whether it may be in its project's replicated volume. No loss of one disk then affects it.
+    mirrored: bool = False
     backup: Path | None = None
     backed_up: dict[str, int] = field(default_factory=dict)
 

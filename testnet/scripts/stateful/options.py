@@ -10,9 +10,10 @@ ROUND_STEPS = 125
 
 @dataclass(frozen=True)
 class Options:
-    steps: int = 115
-    # The short run draws every kind of fault. Choose again after changing the operations.
-    seed: int = 12
+    steps: int = 85
+    # The short run draws every kind of fault, edits and both conversions.
+    # Choose again after changing the operations.
+    seed: int = 637
     first_round: int = 1
     # Operations, their groups, front ends and words of their variants.
     without: Sequence[str] = ()

@@ -76,7 +76,8 @@ class World:
 
     @property
     def volumes(self) -> list[Volume]:
-        return [volume for workload in self.workloads for volume in workload.volumes]
+        """The plain volumes. Only their services can check the others."""
+        return [volume for each in self.workloads for volume in each.volumes if not volume.mirrored]
 
     def new_host(self, kind: type[Host]) -> Host:
         """Power on an empty host. It has no agent yet."""
@@ -196,9 +197,13 @@ class World:
             self.require(command)
             self.settle(workload, old)
             return True
+        return self.begin(workload, command, PATIENCE)
+
+    def begin(self, workload: Workload, command: Command, seconds: float) -> bool:
+        """Start a command that `recover` completes. Return whether it succeeds in this time."""
         future = self._threads.submit(command)
         self._unfinished[workload] = command, future
-        wait([future], PATIENCE)
+        wait([future], seconds)
         return future.done() and self.attempt(future.result)
 
     def settle(self, workload: Workload, old: Sequence[Replica] = ()) -> None:
@@ -223,7 +228,9 @@ class World:
         """Wait until no volume moves, and all hosts agree on the volumes and their users."""
 
         def agreed() -> bool:
-            first, *others = map(self.listed_volumes, self.cluster.hosts)
+            first, *others = (
+                list(map(_settled_view, self.listed_volumes(host))) for host in self.cluster.hosts
+            )
             for other in others:
                 differing = [each for each in first + other if (each in first) != (each in other)]
                 expect("differences", differing, [])
@@ -287,10 +294,11 @@ class World:
         self.require(repair)
 
     def volumes_on(self, host: Host, state: str) -> list[str]:
-        """Return the volumes of which the host lists a copy of its own in this state."""
+        """Return the plain volumes of which the host lists a copy of its own in this state."""
         return [
             volume["name"]
             for volume in self.listed_volumes(host)
+            if not volume.get("replication")
             if any((copy["node"], copy["state"]) == (host.name, state) for copy in volume["copies"])
         ]
 
@@ -299,3 +307,13 @@ class World:
         volumes = [volume for volume in self.listed_volumes(host) if volume["name"] == name]
         copies = [copy for volume in volumes for copy in volume["copies"]]
         return [copy["node"] for copy in copies if copy["state"] in ("current", "missing")]
+
+
+def _settled_view(volume: dict[str, Any]) -> dict[str, Any]:
+    """A replicated volume must be healthy. Its counters may differ between hosts."""
+    if not (replication := volume.get("replication")):
+        return volume
+    expect(f"health of {volume['name']} in {replication}", replication["healthy"], True)
+    keys = ("node", "state", "moving_to")
+    copies = [{key: copy[key] for key in keys} for copy in volume["copies"]]
+    return {**volume, "replication": None, "copies": copies}

@@ -4,8 +4,8 @@ import json
 from abc import abstractmethod
 from typing import Any
 
-from ..model import Volume
-from ..store import ANONYMOUS, NAMED, SECRET, SHIPPED
+from ..model import Violation, Volume
+from ..store import ANONYMOUS, NAMED, SECRET, SHIPPED, Replica
 from ..workload import State, Workload
 
 SEEDED = "/seeded"
@@ -51,6 +51,9 @@ class Project(Workload):
 
     def create(self) -> None:
         self.file.write_text(json.dumps(self.document()))
+        self.up()
+
+    def up(self) -> None:
         self.compose("up", "-d")
 
     def stop(self) -> None:
@@ -74,7 +77,15 @@ class Project(Workload):
 
 class StarlingCompose(Project):
     # A `seeded` project comes from a remote operator and has a writable relative path.
-    VARIANTS = ("named", "named anonymous", "named replicated", "named seeded")
+    # With `copies`, its first `up` has `--copies 2`.
+    VARIANTS = (
+        "named",
+        "named anonymous",
+        "named replicated",
+        "named seeded",
+        "named anonymous copies",
+        "named seeded copies",
+    )
 
     def define(self) -> None:
         super().define()
@@ -84,6 +95,53 @@ class StarlingCompose(Project):
             (self.directory / "seed").mkdir()
             (self.directory / "seed/file").write_text(self.name)
             self.mounts.append(Volume(SEEDED))
+        self.copies = 1
+        # Passed until an `up` succeeds. The project must then remember them.
+        self.up_flags: list[str] = []
+        self.edits = 0
+        # The last delivered edit, unless a prune or a lost disk may have deleted it.
+        self.delivered: str | None = None
+        if "copies" in self.features:
+            self.set_copies(2)
+
+    def set_copies(self, copies: int) -> None:
+        self.copies = copies
+        self.up_flags = [f"--copies={copies}"]
+        self.delivered = None
+        for volume in self._converted():
+            volume.mirrored = True
+
+    def _converted(self) -> list[Volume]:
+        return self.mounts if self.dumps.name else self.volumes
+
+    def run_tool(self, record: str) -> set[str]:
+        """`dumps` moves into the project's volume, or out of it, only when its service runs."""
+        found = super().run_tool(record)
+        self.dumps.mirrored = self.copies > 1
+        if self.dumps.mirrored:
+            self.dumps.name = self.dumps.backup = None
+        return found
+
+    def edit(self) -> str:
+        """Add a word to a file below the writable path, and return the word."""
+        self.edits += 1
+        word = f"edit-{self.edits}"
+        with (self.directory / "seed/file").open("a") as file:
+            file.write(f" {word}")
+        return word
+
+    def check(self, replica: Replica) -> None:
+        super().check(replica)
+        found = replica.read(f"{SEEDED}/file") if self.delivered else None
+        if found is not None and self.delivered not in found:
+            raise Violation(f"{replica} lacks {self.delivered}; it has {sorted(found)}")
+
+    def up(self) -> None:
+        self.compose("up", "-d", *self.up_flags)
+        self.up_flags = []
+
+    def restart(self) -> None:
+        self.compose("restart")
 
     def compose(self, *args: str) -> str:
         client = self.clients.operator if "seeded" in self.features else self.clients.starling
@@ -105,12 +163,17 @@ class StarlingCompose(Project):
         """Starling reads the whole file, so it knows of the disabled profile."""
         super().record_use()
         self.dumps.unused = False
+        for volume in self._converted():
+            volume.mirrored = self.copies > 1
 
     def record_removal(self) -> None:
-        """`down` only stops a service that has anonymous volumes."""
+        """`down` only stops a service that has anonymous volumes outside the project's volume."""
         self.dumps.unused = True
         if "anonymous" not in self.features:
             super().record_removal()
+        elif self.copies > 1:
+            for volume in self.mounts:
+                volume.unused = True
 
     def upload_again(self) -> None:
         super().upload_again()

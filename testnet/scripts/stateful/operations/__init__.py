@@ -1,6 +1,6 @@
 """What a step can do. To add an operation, write a function with `@operation` in one of these."""
 
-from . import cleanup, cluster_backups, disasters, faults, lifecycle, volumes
+from . import cleanup, cluster_backups, disasters, faults, lifecycle, projects, volumes
 from .registry import BACKUPS, OPERATIONS, Choices, NotApplicable
 
 __all__ = [
@@ -13,5 +13,6 @@ __all__ = [
     "disasters",
     "faults",
     "lifecycle",
+    "projects",
     "volumes",
 ]

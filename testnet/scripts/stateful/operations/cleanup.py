@@ -16,9 +16,10 @@ def _clients(world: World, choose: Choices) -> Clients:
 @operation(weight=5)
 def prune(world: World, choose: Choices) -> bool:
     clients = _clients(world, choose)
-    for volume in world.volumes:
-        if volume.unused:
-            volume.delete()
+    for workload in world.workloads:
+        for volume in workload.volumes:
+            if volume.unused:
+                volume.delete()
     native = partial(clients.starling, "volume", "prune", "--force")
     docker = partial(clients.docker, "volume", "prune", "--force", "--all")
     return world.attempt(choose([native, native, docker]))
