@@ -89,6 +89,8 @@ def test_projects(lab: Lab, team: Caller) -> None:
 
     listed = team.api("GET /v1/projects").json()["items"]
     expect("listed namespaces", {project["namespace"] for project in listed}, {"team"})
+    jobs = [job for node in team.api("GET /v1/impact").json()["items"] for job in node["jobs"]]
+    expect("namespaces in the impact", {job["namespace"] for job in jobs}, {"team"})
     foreign = "/v1/projects/default%2Fforeign-project"
     expect_success("an admin's read", lab.api(lab.admin_token, f"GET {foreign}"))
     expect_forbidden("a foreign read", team.api(f"GET {foreign}"))

@@ -52,6 +52,7 @@ EXCLUDED = (
     "open_session",
     "project_up",
     "import_volume",
+    "deliver_edits",
     "load_images",
     "import_image",
 )
