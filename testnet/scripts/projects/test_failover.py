@@ -89,7 +89,8 @@ def failover_problems(host):
     return [problem for problem in host.listed("problems") if problem["code"] == "no_failover"]
 
 
-@pytest.mark.destroys_cluster
+# The impact would also list the directories of earlier tests.
+@pytest.mark.fresh_cluster
 def test_loss_of_the_home_has_the_predicted_impact(cluster):
     home, observer, _ = cluster.hosts
     # These start first, because `no_failover` takes 30 s.
