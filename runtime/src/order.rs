@@ -2,7 +2,7 @@
 //! sockets that carry them.
 //!
 //! ```text
-//! keeper-7.sock            agent ──Order──▶ a waiting supervisor ──Report──▶ agent
+//! keeper-8.sock            agent ──Order──▶ a waiting supervisor ──Report──▶ agent
 //!                                  Reply ─▶                       … until the end
 //! tasks/ID/control.sock    agent ──Command──▶ the task's supervisor ──Done──▶ agent
 //!                                  Typed ───▶
@@ -34,14 +34,20 @@ pub(crate) const REASON_BYTES: usize = 1 << 10;
 
 /// A new number goes with every order that an older supervisor would refuse, and an order
 /// has all of a launch in it.
-pub(crate) const SOCKET: &str = "keeper-7.sock";
+pub(crate) const SOCKET: &str = "keeper-8.sock";
 /// In a runtime's directory: locked as long as a keeper takes orders there.
-pub const LOCK: &str = "keeper-7.lock";
+pub const LOCK: &str = "keeper-8.lock";
 /// In the same place: locked as long as an agent has the directory.
 pub(crate) const AGENT_LOCK: &str = "agent.lock";
 /// Where keepers of older programs take theirs. Of these the agent asks one thing only.
-pub(crate) const OLDER: [&str; 5] =
-    ["keeper-2.sock", "keeper-3.sock", "keeper-4.sock", "keeper-5.sock", "keeper-6.sock"];
+pub(crate) const OLDER: [&str; 6] = [
+    "keeper-2.sock",
+    "keeper-3.sock",
+    "keeper-4.sock",
+    "keeper-5.sock",
+    "keeper-6.sock",
+    "keeper-7.sock",
+];
 pub(crate) const KEEPER_LOG: &str = "keeper.log";
 pub(crate) const TASKS: &str = "tasks";
 /// In a task's directory.

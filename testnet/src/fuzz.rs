@@ -63,6 +63,8 @@ pub enum Kind {
     Dnsmasq,
     /// A frame of a volume transfer.
     VolumeFrame,
+    /// The list of the files that a checkout delivers.
+    Edits,
     /// A frame between the mirrors of a replicated volume.
     MirrorFrame,
     /// A record of a mirror's write-intent log.
@@ -154,6 +156,7 @@ impl Input {
             Kind::Xtables,
             Kind::Dnsmasq,
             Kind::VolumeFrame,
+            Kind::Edits,
             Kind::MirrorFrame,
             Kind::MirrorIntent,
             Kind::JobRequest,
@@ -200,6 +203,7 @@ impl Kind {
             Self::Xtables => "xtables",
             Self::Dnsmasq => "dnsmasq",
             Self::VolumeFrame => "volume-frame",
+            Self::Edits => "edits",
             Self::MirrorFrame => "mirror-frame",
             Self::MirrorIntent => "mirror-intent",
             Self::JobRequest => "job-request",
@@ -256,6 +260,7 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Cron => parsers::cron(&String::from_utf8_lossy(bytes)),
         Kind::Xtables => parsers::xtables(bytes),
         Kind::VolumeFrame => parsers::frame(bytes, runtime::volume::reencode_frame),
+        Kind::Edits => parsers::frame(bytes, runtime::volume::edits::reencode_list),
         Kind::MirrorFrame => parsers::frame(bytes, mirror::reencode_frame),
         Kind::MirrorIntent => parsers::frame(bytes, mirror::reencode_intent),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),

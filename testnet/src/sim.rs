@@ -45,6 +45,7 @@ pub use self::judges::{Judge, Violation};
 pub use self::mutant::{BadMutant, MUTANTS, Mutant};
 pub use self::shrink::{Shrunk, shrink};
 pub use self::situation::{MIXED_SITUATIONS, SITUATIONS, Situation};
+pub use self::world::loss::{Forecast, lose_host};
 
 /// Nothing fails before then, in milliseconds.
 pub const WARM_UP: u64 = 8_000;

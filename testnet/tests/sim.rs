@@ -4,7 +4,13 @@
 //! Long runs are `cargo testnet sim --seeds 2000`; these are short enough for
 //! the debug profile.
 
+use std::collections::BTreeSet;
+
+use gossip_core::resources::Resources;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec};
+use starling_api::file::compose::{Project, Site};
+use starling_api::file::project::Home;
+use starling_core::view::impact::Outcome;
 use testnet::sim::{self, Judge, MUTANTS, Mutant, Options, SITUATIONS, Weather};
 
 /// Seeds of the unharmed run.
@@ -208,4 +214,58 @@ fn a_call_and_its_award_that_come_again_after_the_end_start_nothing() {
 #[test]
 fn a_copy_that_is_rescheduled_gets_the_room_of_what_matters_less() {
     assert_eq!(sim::run(16806, &options(None)).violations, []);
+}
+
+/// Each kind of service that a project's verdict tells apart.
+const PROJECT: &str = "
+x-always: &always {image: app, restart: always}
+services:
+  stateless: *always
+  once: {image: app}
+  forbidden: {image: app, deploy: {restart_policy: {condition: none}}}
+  volume: {<<: *always, volumes: ['data:/data']}
+  opted-out: {<<: *always, volumes: ['bulk:/data']}
+  relative: {<<: *always, volumes: ['./data:/data']}
+  absolute: {<<: *always, volumes: ['/srv/media:/data']}
+  zone: {<<: *always, volumes: ['/etc/localtime:/etc/localtime:ro']}
+  loopback: {<<: *always, ports: ['127.0.0.1:80:80']}
+  joined: {<<: *always, network_mode: 'service:volume'}
+  spread: {image: app, deploy: {replicas: 3}}
+  apart: {image: app, deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}}
+  global: {image: app, deploy: {mode: global}}
+  constrained: {image: app, deploy: {placement: {constraints: [node.hostname==h1]}}}
+  leased: {<<: *always, x-starling: {on-loss: never-twice}}
+  large: {<<: *always, deploy: {resources: {reservations: {cpus: '2'}}}}
+  ballast:
+    image: app
+    deploy: {resources: {reservations: {cpus: '2'}}, placement: {constraints: [node.hostname==h2]}}
+volumes: {data: , bulk: {x-starling: {copies: 1}}}
+";
+
+#[test]
+fn the_impact_of_a_loss_is_what_happens() {
+    let (mut outcomes, project) = (
+        BTreeSet::new(),
+        Project::of_text(PROJECT, Some("app".to_owned()), [].into()).expect("valid"),
+    );
+    for (seed, copies) in (0..6).zip([1, 2].into_iter().cycle()) {
+        let cores = [&[8, 8, 8][..], &[8, 3, 1], &[8, 8]][seed as usize % 3];
+        let hosts = Vec::from_iter(cores.iter().map(|cores| Resources::new(1000 * cores, 8 << 30)));
+        let jobs = |node| {
+            let home = Home { node, directory: Some(project.directory.clone()), files: Vec::new() };
+            let stack =
+                project.translate(&Site { copies, ..Site::new("default", &home, |_| Ok(())) });
+            stack.expect("valid").jobs.into_iter().map(|job| job.spec).collect()
+        };
+        for (name, job) in sim::lose_host(seed, &hosts, jobs) {
+            let is_right = match job.outcome {
+                None | Some(Outcome::Moves) => job.tasks_after == job.tasks_before,
+                Some(Outcome::Continues) => (1..job.tasks_before).contains(&job.tasks_after),
+                Some(Outcome::Stops) => job.tasks_after == 0,
+            };
+            assert!(is_right && job.tasks_before > 0, "{name} in seed {seed}: {job:?}");
+            outcomes.extend(job.outcome.filter(|_| name == "app-relative" || name == "app-apart"));
+        }
+    }
+    assert_eq!(outcomes, [Outcome::Moves, Outcome::Continues, Outcome::Stops].into());
 }

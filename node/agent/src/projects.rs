@@ -4,6 +4,7 @@ mod actions;
 mod compose_text;
 pub(crate) mod conversion;
 mod definitions;
+pub(crate) mod docker;
 pub(crate) mod duplicates;
 mod home;
 pub(crate) mod impact;

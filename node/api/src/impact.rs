@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use starling_core::view::impact::{JobImpact, Outcome};
 
+const CAUSES_MAX: usize = 3;
+
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct ImpactQuery {
     /// Only this node.
@@ -42,7 +44,7 @@ pub struct LostData {
 pub struct Verdict {
     /// Whether no job stops with any one node.
     pub survives: bool,
-    /// Whether only a resync or an image transfer is missing.
+    /// Whether a resync or an image transfer is under way that changes it.
     pub pending: bool,
     /// It follows the name of a project or a file, and includes the fix.
     pub text: String,
@@ -63,25 +65,32 @@ impl Impact {
                 text: "survives the loss of any node".to_owned(),
             });
         };
-        let (mut reasons, mut causes) = (Vec::new(), Vec::new());
-        for (_, job) in
-            stopped.iter().filter(|(other, job)| *other == node && job.pending == first.pending)
-        {
-            let reason = job.reason.as_deref().unwrap_or_default();
-            let name = reference(&job.namespace, &job.name);
-            causes.push(if reasons.contains(&reason) {
-                name
-            } else {
-                format!("{name} ({reason})")
-            });
-            reasons.push(reason);
-        }
+        let mut causes =
+            Vec::from_iter(stopped.iter().filter(|(other, _)| *other == node).map(|(_, job)| job));
+        let (count, mut reasons) = (causes.len(), std::collections::BTreeSet::new());
+        causes.retain(|job| {
+            job.pending == first.pending
+                && reasons.len() < CAUSES_MAX
+                && reasons.insert(&job.reason)
+        });
+        let more = if count > causes.len() {
+            format!(" and {} more (see `starling node impact`)", count - causes.len())
+        } else {
+            String::new()
+        };
+        let causes = causes.iter().map(|job| {
+            format!(
+                "{} ({})",
+                reference(&job.namespace, &job.name),
+                job.reason.as_deref().unwrap_or_default()
+            )
+        });
         let text = format!(
-            "does not{} survive the loss of {node}, which stops {}; fix: {}",
+            "does not{} survive the loss of {node}, which stops {}{more}; fix: {}",
             if first.pending { " yet" } else { "" },
-            crate::text::few(causes).join(", "),
+            Vec::from_iter(causes).join(", "),
             first.fix.as_deref().unwrap_or_default()
         );
-        Some(Verdict { survives: false, pending: first.pending, text })
+        Some(Verdict { survives: false, pending: stopped.iter().any(|(_, job)| job.pending), text })
     }
 }

@@ -24,6 +24,7 @@ use super::{subtree, tree};
 
 /// For one mount.
 pub const FILES_MAX: usize = 100_000;
+const LIST_BYTES_MAX: u64 = 64 << 20;
 const FORMER_MAX: usize = 8;
 
 /// One state of a file, a directory or a link.
@@ -94,6 +95,9 @@ struct Delivered {
     /// The hashes of earlier versions, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former: Vec<u64>,
+    /// It was copied from a directory in use, so a task may have written it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_be_data: bool,
 }
 
 /// What a volume has received. Its paths are relative to the volume.
@@ -125,11 +129,13 @@ impl History {
     }
 
     /// Records that `top` is a new copy of the checkout's path, except for the `kept` paths.
+    /// No task has written the files that `author` owns.
     pub fn capture(
         &mut self,
         root: BorrowedFd<'_>,
         top: &str,
         kept: &BTreeSet<String>,
+        author: Option<u32>,
     ) -> io::Result<()> {
         self.clear(|path| is_within(path, top) && !kept.iter().any(|inner| is_within(path, inner)));
         let (at, mut left) = (now_ms(), Vec::new());
@@ -139,14 +145,23 @@ impl History {
         }
         while let Some(path) = left.pop() {
             let handle = subtree::open_at(root, &path, OFlags::PATH | OFlags::NOFOLLOW)?;
-            let version = Version::read(&handle, &rustix::fs::fstat(&handle)?)?;
+            let stat = rustix::fs::fstat(&handle)?;
+            let version = Version::read(&handle, &stat)?;
             if version.kind().is_dir() {
                 let names = tree::names(handle.as_fd())?.into_iter().flat_map(String::from_utf8);
                 left.extend(
                     names.map(|name| join(&path, &name)).filter(|inner| !kept.contains(inner)),
                 );
             }
-            self.record(path, version, at);
+            self.files.insert(
+                path,
+                Delivered {
+                    version,
+                    at,
+                    former: Vec::new(),
+                    may_be_data: author != Some(stat.st_uid),
+                },
+            );
         }
         Ok(())
     }
@@ -155,7 +170,7 @@ impl History {
         let old = self.files.remove(&path).into_iter();
         let former = old.flat_map(|old| [old.version.hash].into_iter().chain(old.former));
         let former = former.filter(|hash| *hash != version.hash).take(FORMER_MAX).collect();
-        self.files.insert(path, Delivered { version, at, former });
+        self.files.insert(path, Delivered { version, at, former, may_be_data: false });
     }
 }
 
@@ -168,6 +183,24 @@ struct Edits {
     files: BTreeMap<String, Edit>,
     /// Some of the paths that the checkout no longer has.
     deleted: Vec<String>,
+}
+
+impl Edits {
+    fn read(input: impl Read, prefix: &str) -> io::Result<Self> {
+        let edits: Self = serde_json::from_reader(io::BufReader::new(input.take(LIST_BYTES_MAX)))?;
+        let is_plain = |path: &str| {
+            path.is_empty() || path.split('/').all(|name| !["", ".", ".."].contains(&name))
+        };
+        match edits.files.keys().find(|path| !path.starts_with(prefix) || !is_plain(path)) {
+            Some(path) => Err(io::Error::other(format!("{path:.200} is no path of a checkout"))),
+            None => Ok(edits),
+        }
+    }
+}
+
+/// Decodes the list of a delivery and encodes it again, for the fuzzer.
+pub fn reencode_list(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&Edits::read(bytes, "")?)?)
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -68,6 +68,7 @@ pub(super) fn seeds() -> Vec<Input> {
         .chain(objects::seeds())
         .chain(access::seeds())
         .chain(projects::seeds())
+        .chain([Input { kind: Kind::Edits, bytes: projects::EDITS.into() }])
         .chain(clients::seeds())
         .chain(network::seeds())
         .collect()

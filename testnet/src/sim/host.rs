@@ -136,6 +136,11 @@ impl Host {
         self.starts
     }
 
+    /// Before its first start.
+    pub(super) fn set_capacity(&mut self, capacity: Resources) {
+        self.card.capacity = capacity;
+    }
+
     pub(super) fn capacity(&self) -> Resources {
         if self.is_absent { Resources::default() } else { self.card.capacity }
     }

@@ -253,9 +253,20 @@ impl Mutant {
 }
 
 fn no_isolation_delay(node: NodeId) -> Option<[(LogId, Update); 2]> {
-    let (object, settings) =
-        (ClusterSettings::object(), ClusterSettings { isolation_delay_s: 0, ..Default::default() });
-    let (id, data) = (object.id(), Some(Blob(codec::to_cbor(&settings).ok()?)));
+    stored_object(
+        node,
+        ClusterSettings::object(),
+        &ClusterSettings { isolation_delay_s: 0, ..Default::default() },
+    )
+}
+
+/// The updates by which a core learns of an object.
+pub(super) fn stored_object(
+    node: NodeId,
+    object: gossip_core::object::ObjectName,
+    value: &impl serde::Serialize,
+) -> Option<[(LogId, Update); 2]> {
+    let (id, data) = (object.id(), Some(Blob(codec::to_cbor(value).ok()?)));
     let body = Body { object, counter: 1, at: Default::default(), data };
     let (version, _) = body.encode().ok()?;
     let history = JobIntent { generations: [version].into(), ..Default::default() };

@@ -3,6 +3,8 @@
 //! Everything follows from the seed. This file performs the plan and shows the
 //! judges the world; it must never decide what a host does.
 
+pub(super) mod loss;
+
 use std::rc::Rc;
 use std::sync::OnceLock;
 
@@ -84,6 +86,7 @@ impl World {
                 capacity: *has,
                 pools: jobs::pools(),
                 trusts_jobs: true,
+                mirror_port: Some(1),
                 labels: if matches!(options.weather, Weather::Mixed) {
                     mixed::labels(index)
                 } else {

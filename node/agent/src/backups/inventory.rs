@@ -16,7 +16,7 @@ use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::Workload;
 use starling_api::image_types::ImageList;
 use starling_api::volumes::CopyRole;
-use starling_core::Core;
+
 use starling_core::view::{Ended, JobState};
 
 use super::manifest::{Content, EXCLUDED, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
@@ -138,7 +138,7 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
             );
         }
     }
-    add_volumes(core, &mut manifest);
+    add_volumes(reader, &mut manifest);
     add_paths(reader, &mut manifest);
     for item in manifest.items.iter_mut().filter(|item| {
         excluded.iter().any(|name| Path::new(&item.source.name()) == Path::new(name))
@@ -174,7 +174,8 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
     (manifest, state.objects().filter_map(|object| StoredValue::of(core, object)).collect())
 }
 
-fn add_volumes(core: &Core, manifest: &mut Manifest) {
+fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest) {
+    let (core, moved) = (reader.core, crate::projects::storage::moved_volumes(reader));
     let unlisted = core.state().nodes().filter(|(_, card)| card.level < gossip_core::fact::OBJECTS);
     manifest.failures.extend(
         unlisted.map(|(_, card)| format!("the volumes of {}: it runs an older version", card.name)),
@@ -184,6 +185,13 @@ fn add_volumes(core: &Core, manifest: &mut Manifest) {
         let replication = volume.replication.as_ref().map(|replication| replication.settings);
         if volume.cache {
             manifest.omitted.insert(format!("volume {}: it is a cache", volume.reference()));
+            continue;
+        }
+        if moved.contains_key(&(volume.namespace.clone(), volume.name.clone())) {
+            manifest.omitted.insert(format!(
+                "volume {}: its project volume has replaced it",
+                volume.reference()
+            ));
             continue;
         }
         let is_listed =

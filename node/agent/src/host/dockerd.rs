@@ -1,5 +1,6 @@
 //! A client for the Docker daemon of this host, whose projects must not run twice.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use gossip_core::spec::{JobSpec, PROJECT_LABEL};
 use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use starling_api::file::project::{DIRECTORY_LABEL, ProjectView};
+use starling_api::file::project::{DIRECTORY_LABEL, Home, ProjectView};
 use starling_api::file::storage::{Original, Parts, volume_part};
 use starling_api::frameworks::kubernetes::items;
 use starling_api::types::Complaint;
@@ -24,6 +25,51 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Dockerd(PathBuf);
+
+/// What a project is about to use.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Start {
+    project: String,
+    directory: Option<PathBuf>,
+    paths: Vec<PathBuf>,
+    new_volumes: BTreeSet<String>,
+    pub is_import: bool,
+}
+
+impl Start {
+    pub fn of(project: &ProjectView, home: &Home, specs: &[&JobSpec], parts: &Parts) -> Self {
+        let mut paths =
+            Vec::from_iter(specs.iter().flat_map(|spec| spec.written_paths()).map(PathBuf::from));
+        let mut new_volumes = BTreeSet::from_iter(
+            specs
+                .iter()
+                .flat_map(|spec| &spec.groups)
+                .flat_map(|group| group.volumes())
+                .map(|(name, _)| name.to_owned()),
+        );
+        for original in parts.values().filter_map(|part| part.original.clone()) {
+            match original {
+                Original::Volume(name) => _ = new_volumes.insert(name),
+                Original::Path(_, path) => paths.push(path),
+            }
+        }
+        new_volumes.retain(|name| {
+            !project.volumes.contains(name) && !project.layout.has(&volume_part(name))
+        });
+        Self {
+            project: project.summary.name.clone(),
+            directory: home.directory.clone(),
+            paths,
+            new_volumes,
+            is_import: false,
+        }
+    }
+}
+
+/// Docker has a volume of the first name while an import copies, and of the second while it starts.
+pub fn import_markers(project: &str) -> [String; 2] {
+    ["copying", "starting"].map(|step| format!("starling-import.{step}.{project}"))
+}
 
 fn failed(why: impl ToString) -> Complaint {
     Complaint::new("docker", "a request to the Docker daemon failed")
@@ -47,6 +93,15 @@ impl Dockerd {
 
     pub async fn of_host() -> Option<Self> {
         Self::at(SOCKET.into()).await
+    }
+
+    /// Whether `DOCKER_HOST` is unset, or names the host's daemon.
+    pub fn is_default() -> bool {
+        let host = std::env::var("DOCKER_HOST").unwrap_or_default();
+        host.is_empty()
+            || host
+                .strip_prefix("unix://")
+                .is_some_and(|path| resolve(path.as_ref()) == resolve(SOCKET.as_ref()))
     }
 
     /// The one that `DOCKER_HOST` names, if that is another, or else this user's rootless one.
@@ -102,37 +157,27 @@ impl Dockerd {
             .boxed())
     }
 
-    /// Refuses jobs that would be a second writer. Returns warnings of volumes that would start empty.
-    pub async fn check(
-        &self,
-        project: &ProjectView,
-        directory: Option<&Path>,
-        specs: &[&JobSpec],
-        parts: &Parts,
-    ) -> Result<Vec<String>, Complaint> {
+    /// Refuses a second writer. Returns warnings of volumes that would start empty.
+    pub async fn check(&self, start: &Start) -> Result<Vec<String>, Complaint> {
         let both = futures::future::try_join(self.get("/containers/json"), self.get("/volumes"));
         let (running, volumes) =
             tokio::time::timeout(CHECK_WITHIN, both).await.map_err(failed)??;
-        let mut paths =
-            Vec::from_iter(specs.iter().flat_map(|spec| spec.written_paths()).map(Path::new));
-        let mut names = Vec::from_iter(
-            specs
-                .iter()
-                .flat_map(|spec| &spec.groups)
-                .flat_map(|group| group.volumes())
-                .map(|(name, _)| name),
-        );
-        for original in parts.values().filter_map(|part| part.original.as_ref()) {
-            match original {
-                Original::Volume(name) => names.push(name),
-                Original::Path(_, path) => paths.push(path),
-            }
+        let volumes =
+            Vec::from_iter(items(&volumes["Volumes"]).filter_map(|volume| volume["Name"].as_str()));
+        if !start.is_import
+            && let Some(marker) = import_markers(&start.project)
+                .into_iter()
+                .find(|marker| volumes.contains(&&**marker))
+        {
+            return Err(Complaint::new("cannot_import", "an import of this project has not finished").hint(format!("run `starling compose import` again, or give it up with `docker volume rm {marker}`")));
         }
-        let (paths, directory) =
-            (Vec::from_iter(paths.into_iter().map(resolve)), directory.map(resolve));
+        let (paths, directory) = (
+            Vec::from_iter(start.paths.iter().map(|path| resolve(path))),
+            start.directory.as_deref().map(resolve),
+        );
         let is_rival = |container: &&Value| {
             let path = |value: &Value| value.as_str().map(|path| resolve(path.as_ref()));
-            let is_namesake = container["Labels"][PROJECT_LABEL] == project.summary.name;
+            let is_namesake = container["Labels"][PROJECT_LABEL] == start.project;
             let written = items(&container["Mounts"])
                 .filter(|mount| mount["RW"] == true)
                 .filter_map(|mount| path(&mount["Source"]));
@@ -152,14 +197,8 @@ impl Dockerd {
                 .because(format!("it has the container {}", container["Names"][0].as_str().unwrap_or_default().trim_start_matches('/')))
                 .hint("`starling compose import` takes it over with its data; or stop it with `docker compose stop`"));
         }
-        let is_new = |name: &&str| {
-            names.contains(name)
-                && !project.volumes.contains(*name)
-                && !project.layout.has(&volume_part(name))
-        };
-        let empty =
-            items(&volumes["Volumes"]).filter_map(|volume| volume["Name"].as_str()).filter(is_new);
-        Ok(empty.map(|name| format!("the volume {name} starts empty, although Docker has one; for Docker's data, run `starling compose down -v` and `starling compose import`")).collect())
+        let empty = start.new_volumes.iter().filter(|name| volumes.contains(&name.as_str()));
+        Ok(empty.map(|name| format!("the volume {name} starts empty, although Docker has one; `starling compose import` instead of a first `up` brings its data")).collect())
     }
 }
 

@@ -231,7 +231,11 @@ pub(crate) async fn check_project(
     manager: &JobManager,
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
-    let Some(spec) = spec.project().map(|_| spec.clone()) else { return Ok(()) };
+    if spec.project().is_none() && spec.groups.iter().all(|group| group.volumes().next().is_none())
+    {
+        return Ok(());
+    }
+    let spec = spec.clone();
     manager
         .agent
         .store

@@ -302,19 +302,17 @@ impl Projects {
             crate::images::manage::pin(&self.images, principal, &mut spec).await?;
             crate::jobs::grants::settle(&self.agent, principal, Some(job), &mut spec).await?;
         }
-        if starts && let Some(docker) = crate::host::dockerd::Dockerd::of_host().await {
-            let view = self.inspect_project(principal, name).await?;
-            if let Some(home) =
-                view.summary.home.as_ref().filter(|home| home.node == self.agent.facts.node)
-            {
-                let specs = Vec::from_iter(
-                    members.iter().filter_map(|member| Some(&member.job.as_ref()?.spec)),
-                );
-                docker
-                    .check(&view, home.directory.as_deref(), &specs, &[].into())
-                    .await
-                    .map_err(ServiceError::conflict)?;
-            }
+        if starts && let Some(home) = self.known_home(&project).await? {
+            let specs = Vec::from_iter(
+                members.iter().filter_map(|member| Some(&member.job.as_ref()?.spec)),
+            );
+            let start = crate::host::dockerd::Start::of(
+                &self.inspect_project(principal, name).await?,
+                &home,
+                &specs,
+                &[].into(),
+            );
+            super::docker::check(&self.agent, home.node, start).await?;
         }
         let key = project.clone();
         if !starts

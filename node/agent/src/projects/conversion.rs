@@ -5,7 +5,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use starling_api::file::project::{ProjectRecord, Replace, UpRequest};
 use starling_api::file::storage::{self, Layout, Move, Original, Reservation};
 use starling_api::types::Complaint;
 use starling_api::volumes::replication::ReplicationRequest;
+use starling_core::view::JobState;
 
 use super::actions::Operator;
 use super::inventory::{Member, ProjectName};
@@ -25,6 +26,7 @@ use crate::access::Principal;
 use crate::containers::Translate;
 use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
+use crate::host::grants::resolve;
 use crate::store::Reader;
 
 /// Below the data directory.
@@ -41,6 +43,7 @@ pub(super) struct Conversion {
     /// The names of the running members that it stops.
     users: Vec<String>,
     former_copies: Option<u8>,
+    author: Option<u32>,
 }
 
 fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
@@ -58,6 +61,19 @@ fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
                     })
             }
         }
+}
+
+/// Two names of one directory would become two copies.
+fn check_links(directory: &Path, moves: &[Move], layout: &Layout) -> Result<(), ServiceError> {
+    for Move { part, original, .. } in moves.iter().filter(|step| step.is_inward) {
+        let Original::Path(_, path) = original else { continue };
+        let real = storage::file_part(directory, &resolve(path)).filter(|real| real != part);
+        if real.is_some_and(|real| layout.has(&real) || !layout.inside_below(&real).is_empty()) {
+            return Err(failed(original, "it is a link to a path that is in the project volume")
+                .hint("mount that path by its own name"));
+        }
+    }
+    Ok(())
 }
 
 fn superseded() -> ServiceError {
@@ -82,6 +98,7 @@ impl Conversion {
             request,
             users: Vec::new(),
             former_copies: None,
+            author: None,
         };
         let layout = projects.layout(&this.project).await?;
         let (moves, next) = layout.plan(&this.request.parts);
@@ -93,13 +110,34 @@ impl Conversion {
                 storage::PARTS_MAX
             )));
         }
-        this.former_copies = this.record(projects).await?.copies;
+        let record = this.record(projects).await?;
+        this.former_copies = record.copies;
+        let members = projects.members(principal, &this.project, None).await?;
+        let has_run = this.request.is_imported
+            || !record.data_paths.is_empty()
+            || members
+                .iter()
+                .filter_map(|member| member.job.as_ref())
+                .any(|job| job.spec.written_paths().next().is_some());
+        let directory =
+            this.request.home.directory.as_deref().filter(|_| !moves.is_empty()).map(resolve);
+        this.author = directory
+            .as_ref()
+            .filter(|_| !has_run)
+            .and_then(|own| Some(own.metadata().ok()?.uid()));
+        directory.iter().try_for_each(|own| check_links(own, &moves, &next))?;
         if next != layout
             || (this.former_copies.is_some() && this.former_copies != this.request.copies)
         {
             projects.volumes.changeable(principal, &this.project.qualified_volume()).await?;
         }
         this.users = this.users(projects, &moves).await?.iter().map(Member::name).collect();
+        // It takes over from an interrupted conversion.
+        let is_left = |member: &&Member| {
+            record.conversion.is_some()
+                && member.job.iter().any(|job| job.view.state == JobState::Stopped)
+        };
+        this.users.extend(members.iter().filter(is_left).map(Member::name));
         let mut bytes = 0_u64;
         for step in &moves {
             let size = this.transfer(projects).measure(step).await?;
@@ -127,6 +165,7 @@ impl Conversion {
             principal: &self.principal,
             project: &self.project,
             home: self.request.home.node,
+            author: self.author,
         }
     }
 
@@ -330,7 +369,7 @@ impl Conversion {
             "these outdated copies are kept until you delete them: {}",
             outdated.join(", ")
         );
-        Ok(Vec::from_iter((!outdated.is_empty()).then_some(notice)))
+        Ok(Vec::from_iter((!outdated.is_empty() && !self.request.is_imported).then_some(notice)))
     }
 
     /// Ends the replication of a project with one copy. Returns a notice.
@@ -370,11 +409,8 @@ pub(crate) async fn resume(projects: Projects, translate: Translate) -> Result<(
             fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok());
         while let Some(conversion) = &saved {
             tokio::time::sleep(RESUME_EVERY).await;
-            let is_available = async {
-                projects.tree(&conversion.principal, &conversion.project).await?.measure("-").await
-            }
-            .await
-            .is_ok();
+            let is_available =
+                projects.tree(&conversion.principal, &conversion.project).await.is_ok();
             if conversion.record(&projects).await?.conversion != Some(conversion.id) {
                 break;
             } else if is_available {

@@ -110,9 +110,13 @@ impl Projects {
             let mut impact = of_jobs(core, only.map(|node| node.id), &Planned::default());
             let (volumes, backups) =
                 (core.volume_views(), crate::backups::status::view(core, now.wall).volumes);
+            let moved = super::storage::moved_volumes(reader);
             for NodeImpact { node_id, jobs, data, .. } in &mut impact.items {
                 let lost = starling_api::volumes::given_up_with(*node_id, &volumes);
-                for volume in volumes.iter().filter(|volume| lost.contains(&volume.reference())) {
+                for volume in volumes.iter().filter(|volume| {
+                    lost.contains(&volume.reference())
+                        && !moved.contains_key(&(volume.namespace.clone(), volume.name.clone()))
+                }) {
                     let backup = backups.get(&volume.reference()).map(|last| last.time.0);
                     data.push(LostData {
                         kind: "volume".to_owned(),

@@ -1,6 +1,6 @@
 //! Creates and sizes a project's volume, and keeps every job on the live copy of its data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
@@ -43,8 +43,15 @@ impl ProjectName {
     }
 }
 
-/// Refuses a job of a project that would use an outdated copy of its data.
+/// Refuses a job that would use an outdated copy of a project's data.
 pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
+    let moved = moved_volumes(reader);
+    let mut named = spec.groups.iter().flat_map(|group| group.volumes());
+    if let Some(project) =
+        named.find_map(|(name, _)| moved.get(&(spec.namespace.clone(), name.to_owned())))
+    {
+        return Err(outdated(spec, project));
+    }
     let Some(name) = spec.project() else { return Ok(()) };
     let record = reader.project(&spec.namespace, name);
     let layout =
@@ -54,25 +61,39 @@ pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), Se
     let is_outdated = spec.groups.iter().any(|group| {
         let mut inside =
             group.project_volume().into_iter().flat_map(|volume| volume.paths.values());
-        let paths = spec
+        let mut outside = spec
             .written_paths()
             .filter_map(|path| storage::file_part(directory.as_ref()?, path.as_ref()));
-        let mut outside = group.volumes().map(|(name, _)| storage::volume_part(name)).chain(paths);
+
         let is_unconverted =
             record.copies > Some(1) && !layout.is_empty() && !spec.wants_failover();
         inside.any(|path| !layout.has(&ProjectVolume::path_of_replica(path, 1)) && group.count > 0)
             || outside.any(|part| layout.has(&part))
             || (is_unconverted && group.keeps_files())
     });
+    if is_outdated { Err(outdated(spec, name)) } else { Ok(()) }
+}
+
+fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
     let complaint = Complaint::new(
         "data_moved",
         format!("{} would use an outdated copy of its data", spec.reference()),
-    )
-    .because(format!("`--copies` has moved the data of the project {name}"))
-    .hint(
-        "run `starling compose up -d`; with `--copies 1`, Docker Compose can use the project again",
     );
-    if is_outdated { Err(ServiceError::conflict(complaint)) } else { Ok(()) }
+    ServiceError::conflict(complaint.because(format!("`--copies` has moved the data of the project {project}")).hint("use `starling compose up` or `run`; after `up --copies 1`, other clients can use its data again"))
+}
+
+/// The volumes whose live data is in a project volume, each with its project.
+pub(crate) fn moved_volumes(reader: Reader<'_>) -> BTreeMap<(String, String), String> {
+    let mut all = BTreeMap::new();
+    for (project, _) in ProjectName::records(reader).filter(|(_, record)| !record.layout.is_empty())
+    {
+        let layout = project.layout(reader);
+        let names = layout.inside().filter_map(|part| part.strip_prefix(storage::VOLUMES));
+        all.extend(
+            names.map(|name| ((project.namespace.clone(), name.to_owned()), project.name.clone())),
+        );
+    }
+    all
 }
 
 /// The name under which a replica mounts an anonymous volume outside the project volume.
@@ -119,7 +140,11 @@ impl Projects {
         let (layout, mut parts) = (self.layout(project).await?, Parts::new());
         let replicates = spec.wants_failover() && !spec.global && !spec.abandons_volumes;
         let mut mounts = Vec::from_iter(inherited_volumes(spec).cloned());
-        let Some(group) = spec.groups.first_mut().filter(|_| replicates || !layout.is_empty())
+        // An interrupted conversion may have copied them out already.
+        let old = ProjectJob::current(deployed, service)
+            .filter(|old| mounts_part(&old.spec, &storage::service_part(service)));
+        let Some(group) =
+            spec.groups.first_mut().filter(|_| replicates || !layout.is_empty() || old.is_some())
         else {
             return Ok(parts);
         };
@@ -147,13 +172,18 @@ impl Projects {
         for mount in mounts {
             let (target, path) = (mount.target(), storage::anonymous_part(service, mount.target()));
             let part = |index| ProjectVolume::path_of_replica(&path, index);
-            let unused = ContentHash::of(&rand::random::<[u8; 16]>()).to_string();
+            let outside =
+                ContentHash::of(format!("{}/{path}", project.name).as_bytes()).to_string();
+            let was_inside = old.is_some_and(|old| mounts_part(&old.spec, &path));
             if replicates && !unreplicated.contains(target) {
                 for index in 1..=group.count.max(1) {
                     let name = match &mount {
                         MountSpec::Volume { name, .. } if !name.is_empty() => name.clone(),
-                        _ => deployed_volume(deployed, service, (target, index))
-                            .unwrap_or(unused.clone()),
+                        _ if was_inside && index == 1 => outside.clone(),
+                        // No volume has the empty name, so the part starts empty.
+                        _ => {
+                            deployed_volume(deployed, service, (target, index)).unwrap_or_default()
+                        }
                     };
                     parts.insert(
                         part(index),
@@ -161,7 +191,7 @@ impl Projects {
                     );
                 }
                 container.mount_path(&project.volume().1, path, &mount);
-            } else if layout.has(&part(1)) {
+            } else if layout.has(&part(1)) || was_inside {
                 if group.count > 1 {
                     return Err(bad(format!(
                         "the replicas of {service} cannot take their anonymous volumes along"
@@ -178,10 +208,10 @@ impl Projects {
                 );
                 parts.insert(
                     part(1),
-                    Part { is_inside: false, original: Some(Original::Volume(unused.clone())) },
+                    Part { is_inside: false, original: Some(Original::Volume(outside.clone())) },
                 );
                 container.mounts.retain(|own| own.target() != target);
-                container.mounts.push(named(unused, target.to_owned()));
+                container.mounts.push(named(outside, target.to_owned()));
             }
         }
         crate::images::manage::apply_config(&self.images, spec).await.map(|_| parts)
@@ -261,6 +291,36 @@ impl Projects {
                 "use --copies 1, or let large mounts opt out with `x-starling: {copies: 1}`",
             )
         })
+    }
+
+    /// Refuses to refill a volume whose live data is elsewhere.
+    pub(crate) async fn check_not_moved(
+        &self,
+        principal: &Principal,
+        volume: &str,
+    ) -> Result<(), ServiceError> {
+        let Ok(name) = starling_api::volumes::parse_name(&principal.qualify(volume)) else {
+            return Ok(());
+        };
+        let Some(project) = self
+            .agent
+            .store
+            .read(moved_volumes)
+            .await?
+            .remove(&name)
+            .filter(|_| principal.sees(&name.0))
+        else {
+            return Ok(());
+        };
+        let complaint = Complaint::new(
+            "data_moved",
+            format!("the project {project} no longer uses the volume {volume}"),
+        );
+        Err(ServiceError::conflict(complaint.hint(format!(
+            "its data is {} in the volume {}",
+            storage::volume_part(&name.1),
+            storage::volume_name(&project)
+        ))))
     }
 
     /// Deletes volumes from the project volume after a removal. Returns why some stay.

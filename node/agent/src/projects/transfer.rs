@@ -34,6 +34,8 @@ pub(super) struct Transfer<'a> {
     pub(super) project: &'a ProjectName,
     /// It gets the new volumes.
     pub(super) home: NodeId,
+    /// The owner of a checkout in which the project has never run.
+    pub(super) author: Option<u32>,
 }
 
 pub(super) fn failed(original: &Original, why: impl ToString) -> ServiceError {
@@ -175,6 +177,7 @@ impl Transfer<'_> {
                 part: part.clone(),
                 size: outside,
                 is_checkout,
+                author: self.author,
             };
             drop(inside.send(install, archive).await?);
             return Ok(outside.filter(|_| !is_checkout).map(|_| original.clone()));

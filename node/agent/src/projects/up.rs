@@ -14,6 +14,7 @@ use starling_api::file::JOBS_MAX;
 use starling_api::file::project::{
     Condition, ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest,
 };
+use starling_api::file::storage::{FILES, is_within};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::types::Complaint;
 use starling_api::volumes::VolumesQuery;
@@ -31,7 +32,7 @@ use crate::access::Principal;
 use crate::containers::Translate;
 use crate::error::ServiceError;
 use crate::error::validation::{bad, check};
-use crate::host::dockerd::Dockerd;
+use crate::host::dockerd::Start;
 use crate::images::manage;
 use crate::jobs::{grants, take};
 use crate::store::admission::Port;
@@ -73,7 +74,7 @@ impl Projects {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
         self.check_home(principal, &project, &request.home, request.moves_home).await?;
-        let mut warnings = self.check_docker(principal, &project, &request).await?;
+        let mut warnings = self.check_data(principal, &project, &request).await?;
         warnings.extend(self.prepare(principal, &project, &mut request).await?);
         let (prerequisites, mut profiles) =
             (std::mem::take(&mut request.prerequisites), std::mem::take(&mut request.profiles));
@@ -91,25 +92,39 @@ impl Projects {
         Ok(self.roll_out(conversion, ack, warnings, translate))
     }
 
-    /// Refuses to run beside the Docker daemon of this host, whose socket the client may not be able to use.
-    async fn check_docker(
+    /// Refuses a second writer, and warns of services that would start without their data.
+    async fn check_data(
         &self,
         principal: &Principal,
         project: &ProjectName,
         request: &UpRequest,
     ) -> Result<Vec<String>, ServiceError> {
-        let is_local = request.home.node == self.agent.facts.node && principal.namespace.is_none();
-        let Some(docker) = Dockerd::of_host().await.filter(|_| is_local) else {
-            return Ok(Vec::new());
-        };
         let view = self
             .inspect_project(principal, &format!("{}/{}", project.namespace, project.name))
             .await?;
         let specs = Vec::from_iter(request.services.values().map(|service| &service.spec));
-        docker
-            .check(&view, request.home.directory.as_deref(), &specs, &request.parts)
-            .await
-            .map_err(ServiceError::conflict)
+        let mut start = Start::of(&view, &request.home, &specs, &request.parts);
+        start.is_import = request.is_imported;
+        let mut warnings = super::docker::check(&self.agent, request.home.node, start).await?;
+        let (key, volume) = (project.clone(), project.volume().1);
+        let recorded = self
+            .agent
+            .store
+            .read(move |reader| reader.project(&key.namespace, &key.name).layout)
+            .await?;
+        let is_used = |part: &str| {
+            request.parts.keys().any(|own| is_within(own, part) || is_within(part, own))
+        };
+        let paths = Vec::from_iter(recorded.inside().filter(|part| part.starts_with(FILES)));
+        if view.layout.is_empty() && !paths.is_empty() && !request.is_imported {
+            warnings.push(format!("the volume {volume} was removed, so the services start on the older originals; `starling backup restore --volume {volume}` brings it back"));
+        } else if request.parts.iter().any(|(part, wanted)| {
+            wanted.is_inside && part.starts_with(FILES) && !view.layout.has(part)
+        }) && let Some(unused) = paths.iter().find(|part| !is_used(part))
+        {
+            warnings.push(format!("the live data of {unused} in the volume {volume} is not mounted; to rename a directory, first run `up --copies 1` with its old name"));
+        }
+        Ok(warnings)
     }
 
     pub(super) fn roll_out(

@@ -95,6 +95,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
             post(crate::usage::confirm::answer).with_state(agent.clone()),
         )
         .route(host_paths::PATH, post(host_paths::local))
+        .route(crate::projects::docker::PATH, post(crate::projects::docker::local))
         .route(grants::PATH, post(grants::local).with_state(agent.clone()))
         .route(
             "/v1/local/tasks/{tender}/{index}/limits",

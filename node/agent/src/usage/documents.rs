@@ -97,7 +97,10 @@ pub(super) fn add_profiles(
             && record.layout.inside().any(|part| part.starts_with(storage::FILES))
         {
             usage.add(
-                &user(format!("project {project}"), document),
+                &user(
+                    format!("project {project} (it has the live data of its directories)"),
+                    document,
+                ),
                 [Item::volume(namespace, &storage::volume_name(project))],
             );
         }

@@ -30,11 +30,15 @@ use crate::peer::lasting;
 pub(super) const PATH: &str = "/v1/local/volumes/subtrees";
 /// In a project volume, and below the data directory for other volumes, whose tasks see all files.
 const HISTORY: &str = "deliveries";
+const MOUNTED_WITHIN: Duration = Duration::from_secs(45);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// A sender that lost power never closes its stream.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
+    /// Fails unless the volume is mounted.
+    Check,
     Measure(String),
     Export(String),
     /// Replaces a part that is not live by the input, or by nothing without a size.
@@ -43,6 +47,8 @@ pub(crate) enum Operation {
         part: String,
         size: Option<Size>,
         is_checkout: bool,
+        /// No task has written the files of this user.
+        author: Option<u32>,
     },
     Remove(String),
     /// The checkout's path is about to be replaced.
@@ -70,14 +76,37 @@ pub(crate) struct Tree {
 }
 
 impl VolumeManager {
+    /// Waits for a replicated volume that is starting, growing or failing over.
     pub(crate) async fn tree(
         &self,
         principal: &Principal,
         text: &str,
     ) -> Result<Tree, ServiceError> {
         let name = self.changeable(principal, text).await?;
-        let copy = self.one_copy(&self.volume(&name).await?, None, "`volume rm --node`").await?;
-        Ok(Tree { manager: self.clone(), name, node: copy.node_id, copy: copy.key() })
+        let began = tokio::time::Instant::now();
+        loop {
+            let volume = self.volume(&name).await?;
+            let found = async {
+                let copy = self.one_copy(&volume, None, "`volume rm --node`").await?;
+                let tree = Tree {
+                    manager: self.clone(),
+                    name: name.clone(),
+                    node: copy.node_id,
+                    copy: copy.key(),
+                };
+                tree.run(Operation::Check).await.map(|_| tree)
+            };
+            match found.await {
+                Err(_) if volume.replication.is_some() && began.elapsed() < MOUNTED_WITHIN => {
+                    tokio::time::sleep(RETRY_AFTER).await
+                }
+                found => {
+                    return found.map_err(|error| {
+                        error.hint(format!("see `starling volume inspect {}`", volume.reference()))
+                    });
+                }
+            }
+        }
     }
 
     pub(crate) fn export_path(&self, root: OwnedFd, path: String) -> ByteStream {
@@ -255,13 +284,13 @@ impl Opened<'_> {
                 }
                 return Ok(serde_json::to_vec(&report)?);
             }
-            Operation::Install { part, size, is_checkout, .. } => {
+            Operation::Install { part, size, is_checkout, author, .. } => {
                 subtree::remove(self.root, &aside(&part))?;
                 let (mut staging, mut history) = (Staging::new(self.root)?, self.load()?);
                 size.map_or(Ok(()), |size| staging.unpack(input, size.is_file))?;
                 staging.install(&part, &aside(&part), live)?;
                 if is_checkout {
-                    history.capture(self.root, &part, live)?;
+                    history.capture(self.root, &part, live, author)?;
                 } else if part.starts_with(storage::FILES) {
                     history.forget(&part);
                 }
@@ -278,7 +307,7 @@ impl Opened<'_> {
                 Staging::new(self.root)?.install(&part, &aside(&part), live)?;
                 subtree::remove(self.root, &aside(&part))?;
             }
-            Operation::Export(_) => return Err(io::ErrorKind::Unsupported.into()),
+            Operation::Check | Operation::Export(_) => {}
         }
         Ok(Vec::new())
     }

@@ -350,6 +350,9 @@ pub struct UpRequest {
     /// Data that is not where this says is copied there first.
     #[serde(default, skip_serializing_if = "Parts::is_empty")]
     pub parts: Parts,
+    /// Whether another engine has run the project in its directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_imported: bool,
 }
 
 impl UpRequest {

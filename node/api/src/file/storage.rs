@@ -15,7 +15,7 @@ use crate::volumes::replication::COPIES_MAX;
 
 /// The parts for relative paths start with this.
 pub const FILES: &str = "files";
-const VOLUMES: &str = "volumes/";
+pub const VOLUMES: &str = "volumes/";
 pub const PARTS_MAX: usize = 1000;
 
 pub fn check_copies(copies: u64) -> Result<u8, Complaint> {
@@ -169,4 +169,40 @@ pub struct EditsQuery {
     /// Only report what would happen.
     #[serde(default)]
     pub check: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn paths(parts: &[&str], is_inside: bool) -> Parts {
+        let original =
+            |part| Some(Original::Path(NodeId::new([1; 32]), Path::new("/app").join(part)));
+        parts
+            .iter()
+            .map(|part| ((*part).to_owned(), Part { is_inside, original: original(part) }))
+            .collect()
+    }
+
+    #[test]
+    fn data_is_copied_once_and_only_if_it_is_elsewhere() {
+        for (before, wanted, is_inside, copied) in [
+            (
+                &[][..],
+                &["files/a", "files/a/b", "files/ab"][..],
+                true,
+                &["files/a", "files/ab"][..],
+            ),
+            (&["files/a"], &["files/a", "files/a/b"], true, &[]),
+            (&["files/a", "files/a/b"], &["files/a"], false, &["files/a"]),
+            (&["files/a/b"], &["files/a"], false, &["files/a/b"]),
+            (&["files/a"], &["files/a/b"], false, &["files/a/b"]),
+        ] {
+            let (_, layout) = Layout::default().plan(&paths(before, true));
+            let (moves, next) = layout.plan(&paths(wanted, is_inside));
+            assert_eq!(Vec::from_iter(moves.iter().map(|step| &step.part)), copied);
+            assert!(wanted.iter().all(|part| next.has(part) == is_inside));
+            assert_eq!(next.plan(&paths(wanted, is_inside)), (Vec::new(), next));
+        }
+    }
 }

@@ -150,8 +150,11 @@ impl<'a> View<'a> {
             };
             let pending = obstacle.as_ref().is_some_and(|obstacle| obstacle.is_pending);
             let (reason, fix) = obstacle.map(|obstacle| (obstacle.reason, obstacle.fix)).unzip();
-            let (name, namespace, project) =
-                (spec.name.clone(), spec.namespace.clone(), spec.project().map(str::to_owned));
+            let (name, namespace, project) = (
+                spec.name.clone(),
+                spec.namespace.clone(),
+                spec.project().filter(|_| !spec.is_one_off()).map(str::to_owned),
+            );
             JobImpact { name, namespace, project, outcome, to, reason, fix, pending }
         };
         let mut all: Vec<_> = results.into_values().map(describe).collect();
@@ -276,6 +279,12 @@ impl<'a> Loss<'a> {
             Obstacle::new("it has one replica on each node", "let it run on another node too")
         } else if !ties.is_empty() && !is_selective {
             let fix = match task.spec.project() {
+                _ if task.group.binds().all(|(path, _)| ties.iter().all(|tie| tie != path)) => {
+                    "publish ports on all addresses, and select the nodes that have its devices by a constraint"
+                }
+                Some(_) if task.spec.wants_failover() => {
+                    "use a share, or a relative path or a named volume that does not opt out"
+                }
                 Some(_) => {
                     "use relative paths, named volumes or shares, with `starling compose up --copies 2`"
                 }

@@ -28,6 +28,9 @@ pub struct VolumeView {
     pub split: bool,
     /// Everything that can run again and refers to it. The agent fills this in.
     pub used_by: BTreeSet<String>,
+    /// The project volume that has its live data. The agent fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<String>,
     pub copies: Vec<CopyView>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<ReplicationView>,
@@ -140,6 +143,7 @@ impl<'a> View<'a> {
             conflict: object.is_some_and(Object::has_conflict),
             split: volume.is_shared() && copies.iter().filter(|it| it.is_needed()).count() > 1,
             used_by: BTreeSet::new(),
+            replaced_by: None,
             copies,
             replication: None,
         };

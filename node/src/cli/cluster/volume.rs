@@ -241,7 +241,9 @@ pub(crate) async fn run(
             let answer = client.delete_slowly(&format!("/v1/volumes?force={force}")).await?;
             report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
         }
-        VolumeCommand::Export { copy, id, output } => export(&copy, id, output, client).await?,
+        VolumeCommand::Export { copy, id, output } => {
+            export(&copy, id, output, client, out).await?
+        }
         VolumeCommand::Import { name, node, input, replace } => {
             let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
             let route = with_flag(&path(&name, "/import", node.as_deref()), "replace", replace);
@@ -300,6 +302,7 @@ async fn export(
     id: Option<String>,
     output: Option<PathBuf>,
     client: &mut Client,
+    out: Output,
 ) -> Result<(), Failed> {
     if output.is_none() && io::stdout().is_terminal() {
         return Err(no_terminal("-o").into());
@@ -309,6 +312,15 @@ async fn export(
         route = with_flag(&route, "copy", segment(&id));
     }
     let mut archive = client.download(&route).await?;
+    let all =
+        client.get("/v1/volumes").await?.parse::<starling_core::view::Listing<VolumeView>>()?.items;
+    let is_meant = |volume: &VolumeView| {
+        volume.reference() == copy.name
+            || format!("{}/{}", volume.namespace, volume.name) == copy.name
+    };
+    if let Some(live) = all.into_iter().find(is_meant).and_then(|volume| volume.replaced_by) {
+        out.warn(&format!("warning: this copy is outdated; the live data is in the volume {live}"));
+    }
     let mut target = Target::open(output)?;
     target.for_owner_only()?;
     while let Some(piece) = archive.next().await? {

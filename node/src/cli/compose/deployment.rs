@@ -52,6 +52,16 @@ fn older_agent() -> Failed {
 }
 
 impl Deployment {
+    /// Whether the command runs in the directory of the project's last `up` on its home node.
+    pub(super) async fn is_in_home_directory(&self, client: &mut Client) -> Result<bool, Failed> {
+        let node = client.get("/v1/status").await?.parse::<Status>()?.node;
+        let directory =
+            self.project.as_ref().zip(client.door().local()).map(|(project, _)| &project.directory);
+        Ok(self.view.summary.home.as_ref().is_some_and(|home| {
+            home.node == node && directory.is_some() && home.directory.as_ref() == directory
+        }))
+    }
+
     /// The route of a volume in its namespace.
     pub(super) fn volume_route(&self, name: &str) -> String {
         format!("/v1/volumes/{}", segment(&format!("{}/{name}", self.view.summary.namespace)))

@@ -113,8 +113,9 @@ pub(super) async fn deliver(
             }
             answer => answer?.parse()?,
         };
+        let is_home = deployment.is_in_home_directory(client).await?;
         let (own, forced) = (mounts.clone(), args.overwrite.clone());
-        let scan = tokio::task::spawn_blocking(move || Scan::new(&history, &own, &forced))
+        let scan = tokio::task::spawn_blocking(move || Scan::new(&history, &own, &forced, is_home))
             .await
             .map_err(std::io::Error::other)
             .flatten();
@@ -138,9 +139,13 @@ pub(super) async fn deliver(
         delivery.send(true, client).await?;
     }
     for delivery in &all {
-        let Report { written, differing, kept, .. } = delivery.send(false, client).await?;
+        let Report { written, replaced, differing, kept, .. } =
+            delivery.send(false, client).await?;
         if written > 0 {
             out.note(&format!("changed files delivered: {written}"));
+        }
+        if !replaced.is_empty() {
+            out.note(&format!("replaced: {}", delivery.names(&replaced)));
         }
         if !differing.is_empty() {
             out.warn(&format!(

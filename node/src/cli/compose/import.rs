@@ -3,16 +3,17 @@
 //! Invariant: the two never run it at once, and Docker's containers, images and volumes stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use clap::Args;
-use gossip_core::container::{MountOptions, MountSpec, Pull};
+use gossip_core::container::{ApiAccess, MountOptions, MountSpec, Pull};
 use gossip_core::spec::{ONE_OFF_LABEL, PROJECT_LABEL, Program, SERVICE_LABEL};
 use hyper::Method;
 use serde_json::{Value, json};
-use starling_agent::host::dockerd::Dockerd;
+use starling_agent::host::dockerd::{Dockerd, import_markers};
 use starling_api::file::compose::Stack;
 use starling_api::file::project::{DIRECTORY_LABEL, is_generated};
-use starling_api::file::storage::volume_name;
+use starling_api::file::storage::{volume_name, volume_part};
 use starling_api::frameworks::docker::text;
 use starling_api::frameworks::kubernetes::items;
 use starling_api::text::segment;
@@ -55,6 +56,8 @@ struct Source {
     volumes: BTreeSet<String>,
     /// Docker's id for the name of each image.
     images: BTreeMap<String, String>,
+    /// An earlier import has stopped its containers.
+    was_interrupted: bool,
 }
 
 pub(super) async fn import(
@@ -72,7 +75,8 @@ pub(super) async fn import(
         ));
     }
     let mut source = Source::find(&deployment, &translated).await?;
-    source.select(&mut translated.stack).await?;
+    source.check_binds(&translated.stack)?;
+    source.select(&deployment.view.summary.name, &mut translated.stack).await?;
     let project_volume = volume_name(&deployment.view.summary.name);
     let is_external = |name: &String| {
         translated
@@ -82,12 +86,19 @@ pub(super) async fn import(
             .any(|own| own.external && own.name.ends_with(&format!("/{name}")))
     };
     source.volumes.retain(|name| !(is_external(name) && deployment.view.volumes.contains(name)));
-    let existing = source
-        .volumes
-        .iter()
-        .chain([&project_volume])
-        .find(|name| deployment.view.volumes.contains(*name));
-    if let Some(name) = existing.or(deployment.view.jobs.first().map(|job| &job.spec.name)) {
+    let [copying, starting] = import_markers(&deployment.view.summary.name);
+    let (was_copying, was_starting) =
+        (source.has_volume(&copying).await, source.has_volume(&starting).await);
+    // If Docker has run since, its data is newer than the copies.
+    let is_copied = was_starting
+        && source.running().next().is_none()
+        && !source.has_run_since(&starting).await?;
+    source.was_interrupted = was_copying || was_starting;
+    let mut names = source.volumes.iter().filter(|_| !was_copying).chain([&project_volume]);
+    let existing = names.find(|name| deployment.view.volumes.contains(*name));
+    if let Some(name) =
+        existing.or(deployment.view.jobs.first().map(|job| &job.spec.name)).filter(|_| !is_copied)
+    {
         return Err(refused(
             format!("the cluster already has {name}"),
             "if Docker has the data that you want, run `starling compose down -v`, and `starling volume rm --force` for what stays",
@@ -97,15 +108,28 @@ pub(super) async fn import(
     source.copy_images(client, out).await?;
     let (mut interrupts, mut created) = (Interrupts::catch()?, Vec::new());
     let take_over = async {
+        if !is_copied {
+            source.mark(&deployment, Some(&copying)).await?;
+        }
         source.stop(out).await?;
-        for name in &source.volumes {
+        for name in source.volumes.iter().filter(|_| !is_copied) {
             out.note(&format!("volume {name}: copying"));
             created.push(name);
             source.copy_volume(name, &deployment, client).await?;
         }
+        source.mark(&deployment, Some(&starting)).await?;
         deployment.refresh(client).await?;
-        up::start(&UpArgs::waiting(args.wait_timeout), translated, &mut deployment, client, out)
-            .await
+        let exit = up::start(
+            &UpArgs::of_import(args.wait_timeout),
+            translated,
+            &mut deployment,
+            client,
+            out,
+        )
+        .await?;
+        // A service without a health check is ready as soon as it has started.
+        tokio::time::sleep(WATCH_FOR).await;
+        Ok(exit)
     };
     let result = tokio::select! { result = take_over => result, exit = interrupts.next() => Err(Failed::silently(exit)) };
     deployment.refresh(client).await.inspect_err(|_| out.warn(STAYS_STOPPED))?;
@@ -120,9 +144,9 @@ pub(super) async fn import(
         for job in &deployment.view.jobs {
             client.delete(&format!("/v1/jobs/{}", job.view.id)).await?;
         }
-        created.push(&project_volume);
+        created.extend((!is_copied).then_some(&project_volume));
     } else {
-        // The others were only a step on the way into the project volume.
+        // These were only a step on the way into the project volume.
         let mounted = deployment
             .view
             .jobs
@@ -130,7 +154,10 @@ pub(super) async fn import(
             .flat_map(|job| &job.spec.groups)
             .flat_map(|group| group.volumes());
         let mounted = BTreeSet::from_iter(mounted.map(|(name, _)| name));
-        created.retain(|name| !mounted.contains(name.as_str()));
+        created.retain(|name| {
+            deployment.view.layout.has(&volume_part(name))
+                || (is_generated(name) && !mounted.contains(name.as_str()))
+        });
     }
     for name in created.into_iter().filter(|name| deployment.view.volumes.contains(*name)) {
         if let Err(failed) =
@@ -139,11 +166,13 @@ pub(super) async fn import(
             failed.report_one(out.format.failures())?;
         }
     }
+    source.mark(&deployment, None).await?;
     let exit = result?;
     out.note("Docker's containers are stopped, and its volumes are unchanged; do not start them again while the project runs here");
     up::verdict(&deployment, client, out).await.map(|()| exit)
 }
 
+const WATCH_FOR: std::time::Duration = std::time::Duration::from_secs(10);
 const STAYS_STOPPED: &str = "warning: Docker's containers stay stopped; after `starling compose down`, run `docker compose start`";
 
 impl Source {
@@ -152,7 +181,7 @@ impl Source {
         Translated { stack, home, .. }: &Translated,
     ) -> Result<Self, Failed> {
         let docker = match Dockerd::of_user().await {
-            None => Dockerd::of_host().await,
+            None if Dockerd::is_default() => Dockerd::of_host().await,
             own => own,
         };
         let docker = docker.ok_or_else(|| {
@@ -199,21 +228,59 @@ impl Source {
                 "run this in that directory",
             ));
         }
-        Ok(Self { docker, containers, volumes: BTreeSet::new(), images: BTreeMap::new() })
+        Ok(Self {
+            docker,
+            containers,
+            volumes: BTreeSet::new(),
+            images: BTreeMap::new(),
+            was_interrupted: false,
+        })
+    }
+
+    /// Docker may have been given other variables or files, and the services would then miss their data.
+    fn check_binds(&self, stack: &Stack) -> Result<(), Failed> {
+        let real = |path: &Path| path.canonicalize().unwrap_or(path.to_owned());
+        for job in &stack.jobs {
+            let binds = job.spec.binds().map(|(path, _)| Path::new(path));
+            let known =
+                Vec::from_iter(binds.chain(job.local.iter().map(|mount| &*mount.source)).map(real));
+            let own = self
+                .containers
+                .iter()
+                .filter(|container| label(container, SERVICE_LABEL) == job.service);
+            let written = own
+                .flat_map(|container| items(&container["Mounts"]))
+                .filter(|mount| mount["Type"] == "bind" && mount["RW"] == true);
+            if let Some(path) = written
+                .map(|mount| text(&mount["Source"]))
+                .find(|path| !ApiAccess::is_socket(path) && !known.contains(&real(path.as_ref())))
+            {
+                return Err(refused(
+                    format!("under Docker {} mounts {path}, and here it would not", job.service),
+                    "give this command the files and the variables that Docker Compose had",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Finds the images and volumes, and makes the services use them.
-    async fn select(&mut self, stack: &mut Stack) -> Result<(), Failed> {
+    async fn select(&mut self, project: &str, stack: &mut Stack) -> Result<(), Failed> {
         let named = stack
             .volumes
             .iter()
             .filter_map(|volume| Some(volume.name.split_once('/')?.1))
             .chain(stack.replicated.values().map(String::as_str));
         let (named, listed) = (BTreeSet::from_iter(named), self.docker.get("/volumes").await?);
+        // These include the volumes of the profiles that are off.
+        let is_labelled = |volume: &Value| {
+            volume["Labels"][PROJECT_LABEL] == project
+                && volume["Driver"] == "local"
+                && volume["Options"]["device"].is_null()
+        };
         self.volumes = items(&listed["Volumes"])
-            .map(|volume| text(&volume["Name"]))
-            .filter(|name| named.contains(name))
-            .map(str::to_owned)
+            .filter(|volume| named.contains(text(&volume["Name"])) || is_labelled(volume))
+            .map(|volume| text(&volume["Name"]).to_owned())
             .collect();
         for job in &mut stack.jobs {
             let own = Vec::from_iter(
@@ -224,6 +291,19 @@ impl Source {
             let is_single = own.len() == 1
                 && !job.spec.global
                 && job.spec.groups.iter().all(|group| group.count == 1);
+            let running =
+                own.iter().filter(|container| container["State"]["Running"] == true).count();
+            if let Some(group) = job
+                .spec
+                .groups
+                .first()
+                .filter(|group| !own.is_empty() && group.count as usize != running)
+            {
+                stack.warnings.push(format!(
+                    "Docker runs {running} containers of {}, and the file asks for {}",
+                    job.service, group.count
+                ));
+            }
             let Some(task) = job.spec.tasks_mut().next() else { continue };
             if let Some(image) = task.run.image_mut() {
                 // Its tag may have moved since, and a newer database may not open the data.
@@ -349,7 +429,59 @@ impl Source {
     }
 
     fn running(&self) -> impl Iterator<Item = &Value> {
-        self.containers.iter().filter(|container| container["State"]["Running"] == true)
+        let was_stopped = |container: &Value| {
+            self.was_interrupted
+                && container["HostConfig"]["RestartPolicy"]["Name"] == "unless-stopped"
+        };
+        self.containers.iter().filter(move |container| {
+            container["State"]["Running"] == true || was_stopped(container)
+        })
+    }
+
+    async fn has_volume(&self, name: &str) -> bool {
+        self.docker.get(&format!("/volumes/{name}")).await.is_ok()
+    }
+
+    fn last_start(&self) -> String {
+        self.containers
+            .iter()
+            .map(|container| text(&container["State"]["StartedAt"]))
+            .max()
+            .unwrap_or_default()
+            .to_owned()
+    }
+
+    async fn has_run_since(&self, marker: &str) -> Result<bool, Failed> {
+        Ok(self.docker.get(&format!("/volumes/{marker}")).await?["Labels"]["last-start"]
+            != self.last_start())
+    }
+
+    /// Records the import's step in Docker, so that it can be repeated after a power cut.
+    async fn mark(&self, deployment: &Deployment, step: Option<&String>) -> Result<(), Failed> {
+        if let Some(name) = step {
+            self.docker
+                .call(
+                    Method::POST,
+                    "/volumes/create",
+                    json!({"Name": name, "Labels": {"last-start": self.last_start()}}),
+                )
+                .await?;
+        }
+        for other in import_markers(&deployment.view.summary.name)
+            .iter()
+            .filter(|other| Some(*other) != step)
+        {
+            self.docker
+                .call(Method::DELETE, &format!("/volumes/{other}?force=1"), Value::Null)
+                .await?;
+        }
+        // Docker syncs its database of volumes, but not their directories.
+        let root = self.docker.get("/info").await?;
+        let _unreadable = Path::new(text(&root["DockerRootDir"]))
+            .ancestors()
+            .find_map(|path| std::fs::File::open(path).ok())
+            .map(rustix::fs::syncfs);
+        Ok(())
     }
 
     async fn stop(&self, out: Output) -> Result<(), Failed> {
@@ -375,11 +507,13 @@ impl Source {
     }
 
     fn check_running(&self, deployment: &Deployment) -> Result<(), Failed> {
-        let mut failed = deployment
-            .view
-            .jobs
-            .iter()
-            .filter(|job| job.view.state == starling_core::view::JobState::Failed);
+        let mut failed = deployment.view.jobs.iter().filter(|job| {
+            job.view.state == starling_core::view::JobState::Failed
+                || job
+                    .tasks
+                    .iter()
+                    .any(|task| task.view.is_crashing(starling_agent::host::clock::wall_now()))
+        });
         let failed = failed.find(|job| {
             self.running().any(|container| label(container, SERVICE_LABEL) == job.service)
         });
@@ -410,7 +544,7 @@ impl Source {
                 self.docker.download(&format!("{reader}/archive?path=/.volume/.")).await?;
             client
                 .upload(
-                    &format!("{}/import", deployment.volume_route(name)),
+                    &format!("{}/import?replace=true", deployment.volume_route(name)),
                     archive,
                     Patience::Unlimited,
                 )

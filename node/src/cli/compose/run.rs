@@ -132,6 +132,10 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
         spec.labels.into_iter().chain([(ONE_OFF_LABEL.to_owned(), "True".to_owned())]).collect();
     let mut spec = JobSpec { groups: spec.groups, namespace: spec.namespace, labels, ..plain };
     spec.groups.iter_mut().for_each(|it| it.count = 1);
+    // Its data fails over, but its command must not run again.
+    if spec.wants_failover() {
+        (spec.on_loss, spec.reruns) = (gossip_core::spec::OnLoss::Wait, Some(0));
+    }
     for task in spec.tasks_mut().take(1) {
         task.env.extend(variables(args.how.env.clone(), |name| std::env::var(name).ok()));
         (task.restart, task.readiness) = (None, None);

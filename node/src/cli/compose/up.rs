@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use gossip_core::container::Pull;
 use gossip_core::spec::COUNT_MAX;
-use starling_agent::host::dockerd::Dockerd;
+use starling_agent::host::dockerd::{Dockerd, Start};
 use starling_api::deploy::{ApplyRequest, JobReport};
 use starling_api::file::compose::{LocalMount, LocalUse, Stack, unseed_steps};
 use starling_api::file::project::{
@@ -48,6 +48,8 @@ pub(super) struct UpArgs {
     copies: Option<u8>,
     #[command(flatten)]
     edits: EditArgs,
+    #[arg(skip)]
+    is_import: bool,
     /// Build images even if the cluster has them
     #[arg(long)]
     build: bool,
@@ -103,8 +105,8 @@ impl UpArgs {
         Self { detach: true, dry_run, ..Self::default() }
     }
 
-    pub(super) fn waiting(seconds: u32) -> Self {
-        Self { wait: true, wait_timeout: Some(seconds), ..Self::default() }
+    pub(super) fn of_import(seconds: u32) -> Self {
+        Self { is_import: true, wait: true, wait_timeout: Some(seconds), ..Self::default() }
     }
 
     fn renew(&self) -> Renew {
@@ -138,6 +140,7 @@ impl UpArgs {
         }
         UpRequest {
             moves_home: self.move_home,
+            is_imported: self.is_import,
             wait_timeout_s: self.wait_timeout,
             stop_timeout_s: self.timeout,
             ..request
@@ -235,7 +238,9 @@ pub(super) async fn start(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    check_docker(&translated, deployment, out).await?;
+    if !args.is_import {
+        check_docker(&translated, deployment, out).await?;
+    }
     let Translated { mut stack, home, .. } = translated;
     let prerequisites = stack.prerequisites(&bounded_file)?;
     local::prepare(&mut stack.jobs, args.builds(), client, out).await?;
@@ -275,9 +280,8 @@ pub(super) async fn check_docker(
 ) -> Result<(), Failed> {
     if *is_at_home && let Some(docker) = Dockerd::of_user().await {
         let specs = Vec::from_iter(stack.jobs.iter().map(|job| &job.spec));
-        let warnings = docker
-            .check(&deployment.view, home.directory.as_deref(), &specs, &stack.parts())
-            .await?;
+        let warnings =
+            docker.check(&Start::of(&deployment.view, home, &specs, &stack.parts())).await?;
         warnings.iter().for_each(|warning| out.warn(&format!("warning: {warning}")));
     }
     Ok(())

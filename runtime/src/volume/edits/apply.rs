@@ -1,7 +1,7 @@
 //! The volume's side of a delivery. All contents are on disk before the first file changes.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek as _};
+use std::io::{self, Read, Seek as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +13,6 @@ use super::{Action, Edit, Edits, History, Version, hash, is_within};
 use crate::volume::subtree::{self, Staging};
 use crate::volume::{ownership, tree};
 
-const LIST_BYTES_MAX: u64 = 64 << 20;
 const LINK_BYTES_MAX: u64 = 4096;
 /// Each list of a report is cut here.
 const NAMES_MAX: usize = 50;
@@ -21,6 +20,8 @@ const NAMES_MAX: usize = 50;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub written: usize,
+    /// Those of them that had another content.
+    pub replaced: Vec<String>,
     /// Both sides have changed these. Nothing is written then.
     pub conflicts: Vec<String>,
     /// It is not known which side has changed these.
@@ -61,14 +62,7 @@ pub fn apply(
     let mut archive = tar::Archive::new(input);
     let mut entries = archive.entries()?.raw(true);
     let mut next = || entries.next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
-    let edits: Edits = serde_json::from_reader(BufReader::new(next()?.take(LIST_BYTES_MAX)))?;
-    let is_plain = |path: &str| {
-        path.is_empty() || path.split('/').all(|name| !["", ".", ".."].contains(&name))
-    };
-    if let Some(path) = edits.files.keys().find(|path| !path.starts_with(prefix) || !is_plain(path))
-    {
-        return Err(io::Error::other(format!("{path:.200} is no path of a checkout")));
-    }
+    let edits = Edits::read(next()?, prefix)?;
     if is_check || edits.files.values().all(|edit| edit.action == Action::Record) {
         let report = compare(root, history, &edits)?;
         if !is_check {
@@ -132,11 +126,17 @@ fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result
         }
         match edit.action {
             _ if content == Some(edit.version.content()) && !is_blocked => {}
+            Action::Record if old == Some(edit.version.content()) => {}
             Action::Record => report.differing.push(path.clone()),
             _ if is_blocked || (edit.action == Action::Write && content != old) => {
                 report.conflicts.push(path.clone())
             }
-            _ => report.written += usize::from(edit.has_content()),
+            _ => {
+                report.written += usize::from(edit.has_content());
+                report.replaced.extend(
+                    (content.is_some() && report.replaced.len() < NAMES_MAX).then(|| path.clone()),
+                );
+            }
         }
     }
     let exists =

@@ -21,21 +21,23 @@ const DELETED_MAX: usize = 100;
 pub struct Scan {
     edits: Edits,
     sources: BTreeMap<String, PathBuf>,
+    is_home: bool,
     /// What is not delivered, by reason.
     pub skipped: BTreeMap<&'static str, Vec<PathBuf>>,
 }
 
 impl Scan {
     /// `mounts` has the checkout's path for each path of the volume. Files at or below those to
-    /// `overwrite` are sent in any case.
+    /// `overwrite` are sent in any case. `is_home` is set for the checkout that the volume was filled from.
     pub fn new(
         history: &History,
         mounts: &BTreeMap<String, PathBuf>,
         overwrite: &[PathBuf],
+        is_home: bool,
     ) -> io::Result<Self> {
         let edits =
             Edits { at: now_ms(), mounts: mounts.keys().cloned().collect(), ..Edits::default() };
-        let mut scan = Self { edits, ..Self::default() };
+        let mut scan = Self { edits, is_home, ..Self::default() };
         for (top, source) in mounts {
             scan.mount(history, (top, source), overwrite)?;
         }
@@ -133,6 +135,8 @@ impl Scan {
             }
             _ if is_forced => Some(Action::Overwrite),
             None if history.is_unknown(path) => Some(Action::Record),
+            // A new clone may have the seed of a file that a task has rewritten since.
+            Some(old) if old.may_be_data && !self.is_home => Some(Action::Record),
             Some(old)
                 if old.version.content() == version.content()
                     && is_executable(old.version) == is_executable(version) =>

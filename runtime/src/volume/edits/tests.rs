@@ -1,1 +1,208 @@
+//! Deliveries between two temporary directories.
 
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::PathBuf;
+
+use super::*;
+
+struct Setup {
+    directory: tempfile::TempDir,
+    history: History,
+}
+
+impl Setup {
+    fn new() -> io::Result<Self> {
+        let setup = Self { directory: tempfile::tempdir()?, history: History::default() };
+        ["volume", "checkout", "other"]
+            .iter()
+            .try_for_each(|name| fs::create_dir(setup.path(name)))?;
+        Ok(setup)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) -> io::Result<()> {
+        fs::create_dir_all(self.path(name).with_file_name(""))?;
+        fs::write(self.path(name), text)
+    }
+
+    fn read(&self, name: &str) -> Option<String> {
+        fs::read_to_string(self.path(name)).ok()
+    }
+
+    fn archive(&self, source: &str, overwrite: &[PathBuf]) -> io::Result<Vec<u8>> {
+        let mut archive = Vec::new();
+        Scan::new(
+            &self.history,
+            &[("files".to_owned(), self.path(source))].into(),
+            overwrite,
+            source == "checkout",
+        )?
+        .write(false, &mut archive)?;
+        Ok(archive)
+    }
+
+    fn apply(&mut self, archive: &[u8]) -> io::Result<Report> {
+        apply(File::open(self.path("volume"))?.as_fd(), &mut self.history, "files", false, archive)
+    }
+
+    fn deliver(&mut self, source: &str) -> io::Result<Report> {
+        self.apply(&self.archive(source, &[])?)
+    }
+}
+
+#[test]
+fn random_edits_arrive_and_no_write_of_a_task_is_lost() -> io::Result<()> {
+    for seed in 0..4 {
+        let (mut setup, mut delivered) = (Setup::new()?, [None, None, None]);
+        for step in 0..60 {
+            let roll = hash(format!("{seed} {step}").as_bytes())?;
+            let name = format!(
+                "{}/{}",
+                ["checkout", "volume/files"][(roll >> 8) as usize % 2],
+                (roll >> 16) % 3
+            );
+            match roll % 6 {
+                0 => _ = fs::remove_file(setup.path(&name)),
+                1..=3 => setup.write(&name, &step.to_string())?,
+                _ => {
+                    let all = |setup: &Setup, side: &str| {
+                        [0, 1, 2].map(|file| setup.read(&format!("{side}/{file}")))
+                    };
+                    let (own, mut live) = (all(&setup, "checkout"), all(&setup, "volume/files"));
+                    let edited = Vec::from_iter(
+                        (0..3).filter(|at| own[*at].is_some() && own[*at] != delivered[*at]),
+                    );
+                    let conflicts =
+                        Vec::from_iter(edited.iter().filter(|at| live[**at] != delivered[**at]));
+                    assert_eq!(
+                        setup.deliver("checkout")?.conflicts.len(),
+                        conflicts.len(),
+                        "{seed} {step}"
+                    );
+                    if !conflicts.is_empty() {
+                        assert_eq!(all(&setup, "volume/files"), live, "{seed} {step}");
+                        let forced = Vec::from_iter(
+                            conflicts.iter().map(|at| setup.path(&format!("checkout/{at}"))),
+                        );
+                        setup.apply(&setup.archive("checkout", &forced)?)?;
+                    }
+                    edited.into_iter().for_each(|at| {
+                        (live[at], delivered[at]) = (own[at].clone(), own[at].clone())
+                    });
+                    assert_eq!(all(&setup, "volume/files"), live, "{seed} {step}");
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_truncated_or_altered_archive_changes_nothing() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.write("checkout/a", "first")?;
+    setup.write("checkout/b", "second")?;
+    let mut archive = setup.archive("checkout", &[])?;
+    let end = archive.iter().rposition(|byte| *byte != 0).expect("content");
+    for length in (0..=end).rev().step_by(97) {
+        assert!(setup.apply(&archive[..length]).is_err(), "{length}");
+    }
+    archive[end] ^= 1;
+    assert!(setup.apply(&archive).is_err());
+    assert_eq!(setup.path("volume").read_dir()?.count(), 0);
+    Ok(())
+}
+
+#[test]
+fn a_link_in_the_volume_redirects_nothing() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.deliver("checkout")?;
+    symlink(setup.path("other"), setup.path("volume/files/conf"))?;
+    setup.write("checkout/conf/a", "new")?;
+    let forced = setup.archive("checkout", &[setup.path("checkout")])?;
+    assert_eq!(setup.apply(&forced)?.conflicts, ["files/conf", "files/conf/a"]);
+    assert_eq!(setup.read("other/a"), None);
+    Ok(())
+}
+
+#[test]
+fn an_untouched_checkout_does_not_undo_an_edit() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.write("checkout/a", "old")?;
+    setup.deliver("checkout")?;
+    std::thread::sleep(std::time::Duration::from_millis(20));
+    setup.write("other/a", "new")?;
+    setup.deliver("other")?;
+    assert_eq!(setup.deliver("checkout")?.written, 0);
+    std::thread::sleep(std::time::Duration::from_millis(20));
+    setup.write("checkout/a", "old")?;
+    assert_eq!(setup.deliver("checkout")?.written, 1);
+    Ok(())
+}
+
+#[test]
+fn without_a_history_only_later_edits_arrive() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.history.forget("");
+    setup.write("volume/files/table", "live")?;
+    setup.write("checkout/table", "seed")?;
+    setup.write("checkout/log", "seed")?;
+    assert_eq!(setup.deliver("checkout")?.differing, ["files/log", "files/table"]);
+    setup.write("checkout/added", "new")?;
+    assert_eq!(setup.deliver("checkout")?.written, 1);
+    assert_eq!(setup.read("volume/files/table").as_deref(), Some("live"));
+    assert_eq!(setup.read("volume/files/log"), None);
+    Ok(())
+}
+
+#[test]
+fn a_mounted_file_keeps_its_inode() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.write("checkout/a", "longer")?;
+    setup.deliver("checkout/a")?;
+    let inode = setup.path("volume/files").metadata()?.ino();
+    setup.write("checkout/a", "new")?;
+    setup.deliver("checkout/a")?;
+    assert_eq!(setup.path("volume/files").metadata()?.ino(), inode);
+    assert_eq!(setup.read("volume/files").as_deref(), Some("new"));
+    Ok(())
+}
+
+#[test]
+fn a_copy_of_a_directory_spares_the_live_data_below_it() -> io::Result<()> {
+    let (mut setup, mut archive, kept) =
+        (Setup::new()?, Vec::new(), ["files/db".to_owned()].into());
+    setup.write("checkout/db/table", "seed")?;
+    setup.deliver("checkout")?;
+    setup.write("volume/files/db/table", "live")?;
+    setup.write("checkout/conf", "new")?;
+    subtree::export(File::open(setup.path(""))?.as_fd(), "checkout", &mut archive)?;
+    let root = File::open(setup.path("volume"))?;
+    let mut staging = subtree::Staging::new(root.as_fd())?;
+    staging.unpack(&archive[..], false)?;
+    staging.install("files", "aside", &kept)?;
+    setup.history.capture(root.as_fd(), "files", &kept, None)?;
+    assert_eq!(setup.deliver("checkout")?.written, 0);
+    assert_eq!(setup.read("volume/files/db/table").as_deref(), Some("live"));
+    assert_eq!(setup.read("volume/files/conf").as_deref(), Some("new"));
+    Ok(())
+}
+
+#[test]
+fn a_new_clone_does_not_undo_what_a_task_wrote_before_the_conversion() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.write("volume/files/table", "live")?;
+    setup.write("volume/files/conf", "old")?;
+    setup.history.capture(File::open(setup.path("volume"))?.as_fd(), "files", &[].into(), None)?;
+    setup.write("other/table", "seed")?;
+    setup.write("other/conf", "old")?;
+    assert_eq!(setup.deliver("other")?.differing, ["files/table"]);
+    setup.write("other/conf", "new")?;
+    assert_eq!(setup.deliver("other")?.written, 1);
+    assert_eq!(setup.read("volume/files/table").as_deref(), Some("live"));
+    Ok(())
+}

@@ -11,6 +11,9 @@ use starling_api::volumes::replication::ReplicationRequest;
 use super::ensure;
 use crate::fuzz::{Fate, Input, Kind};
 
+pub(super) const EDITS: &str = r#"{"at":1,"mounts":["files"],"deleted":["files/b"],"files":{"files/a":
+{"version":{"hash":7,"mode":33188,"size":3,"modified":9},"owner":[0,0],"action":"Write"}}}"#;
+
 pub(super) fn seeds() -> [Input; 9] {
     [
         "db:service_healthy:false,init:service_started:true",

@@ -13,6 +13,10 @@ pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 pub const FAILOVER_LABEL: &str = "starling.compose.failover";
 
 impl JobSpec {
+    pub fn is_one_off(&self) -> bool {
+        self.labels.get(ONE_OFF_LABEL).is_some_and(|value| value == "True")
+    }
+
     pub fn wants_failover(&self) -> bool {
         self.labels.contains_key(FAILOVER_LABEL)
     }
@@ -24,8 +28,7 @@ impl JobSpec {
     /// The project and the service that it runs. One-off and scheduled runs have none.
     pub fn project_service(&self) -> Option<(&str, &str)> {
         let names = (self.project()?, self.labels.get(SERVICE_LABEL)?.as_str());
-        let is_one_off = self.labels.get(ONE_OFF_LABEL).is_some_and(|value| value == "True");
-        (!is_one_off && self.run_of.is_none()).then_some(names)
+        (!self.is_one_off() && self.run_of.is_none()).then_some(names)
     }
 
     /// Whether two different jobs would run one service twice. Docker Compose has a job for each replica.

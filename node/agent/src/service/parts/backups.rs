@@ -112,6 +112,12 @@ impl Service {
         request: RestoreRequest,
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Admin, "restore_backup")?;
+        if let Some(volume) = &request.volume {
+            self.parts
+                .projects
+                .check_not_moved(principal, volume.new_name.as_ref().unwrap_or(&volume.name))
+                .await?;
+        }
         self.parts.backups.restore(principal, request).await
     }
 }

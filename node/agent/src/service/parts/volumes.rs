@@ -126,6 +126,7 @@ impl Service {
         query: ImportVolumeQuery,
         archive: ByteStream,
     ) -> Result<VolumeReport, ServiceError> {
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.import_volume(principal, name, query, archive).await
     }
 }

@@ -231,6 +231,8 @@ impl Mounts {
         let is_seeded = bound.is_none() && site.volumes.contains(&volume);
         let is_shared = project.written.iter().any(|written| overlap(written, &path));
         let is_inside = part.as_ref().is_some_and(|part| site.layout.has(part));
+        let has_inner =
+            part.as_ref().is_some_and(|part| !site.layout.inside_below(part).is_empty());
         let wanted = part.clone().filter(|_| project.replicates(site, &source));
         let deployed_copy =
             deployed.and_then(|job| kept_copy(site, job, &target, (site.inspect)(&path).is_none()));
@@ -238,6 +240,7 @@ impl Mounts {
             _ if wanted.is_some()
                 && (is_shared
                     || is_inside
+                    || has_inner
                     || (deployed_copy.is_none() && !(site.can_ship)(&path))) =>
             {
                 LocalUse::Replicated { is_new: !is_inside }

@@ -162,3 +162,63 @@ fn comments_repeats_and_zeros_are_read_as_docker_compose_reads_them() {
     assert_eq!(service["environment"]["ID"], "12345678901234567890");
     assert_eq!(service.get("shm_size"), None);
 }
+
+fn replicated(service: &str, top: &str) -> Result<StackJob, Complaint> {
+    let home =
+        Home { node: NodeId::new([0xab; 32]), directory: Some("/app".into()), files: Vec::new() };
+    let project =
+        load(&[("compose.yaml", &format!("services: {{web: {{image: a, {service}}}}}\n{top}"))])?;
+    let site = Site {
+        is_at_home: true,
+        can_ship: &|path| !path.ends_with("large"),
+        copies: project.copies()?.unwrap_or(2),
+        ..Site::new("default", &home, |spec| spec.check().map_err(invalid))
+    };
+    Ok(project.translate(&site)?.jobs.remove(0))
+}
+
+#[test]
+fn the_project_volume_gets_what_can_move() {
+    for (service, top, parts, is_pinned) in [
+        ("volumes: ['.:/a', '../b:/b']", "", Some("files files-1/b"), false),
+        ("volumes: ['./conf:/a:ro', './large:/b:ro']", "", Some("files/large"), false),
+        ("volumes: ['db:/a']", "volumes: {db: }", Some("volumes/app_db"), false),
+        ("volumes: ['db:/a']", "volumes: {db: {x-starling: {copies: 1}}}", None, false),
+        ("volumes: ['db:/a']", "volumes: {db: {external: true}}", None, false),
+        ("volumes: ['./a:/a']", "x-starling: {copies: 1}", None, true),
+        (
+            "volumes: [{type: bind, source: ./a, target: /a, x-starling: {copies: 1}}]",
+            "",
+            None,
+            true,
+        ),
+        ("volumes: ['./a:/a', '/srv:/b']", "", Some("files/a"), true),
+        ("volumes: ['/etc/localtime:/etc/localtime'], network_mode: host", "", Some(""), false),
+        ("ports: ['127.0.0.1:80:80', '81']", "", Some(""), false),
+        ("ports: ['192.0.2.1:80:80']", "", None, true),
+        ("devices: [/dev/ttyUSB0]", "", None, true),
+        ("deploy: {replicas: 2}", "", None, false),
+    ] {
+        let job = replicated(service, top).expect(service);
+        let paths = job.spec.groups[0]
+            .project_volume()
+            .map(|volume| Vec::from_iter(volume.paths.values().cloned()).join(" "));
+        assert_eq!((paths.as_deref(), job.is_pinned), (parts, is_pinned), "{service} {top}");
+    }
+}
+
+#[test]
+fn bad_copies_are_refused() {
+    for (service, top) in [
+        ("", "x-starling: {copies: 4}"),
+        ("", "x-starling: {copy: 2}"),
+        ("", "x-starling: 2"),
+        ("volumes: [{type: volume, target: /a, x-starling: {copies: 2}}]", ""),
+        (
+            "volumes: ['./a:/a', {type: bind, source: ./a/b, target: /b, x-starling: {copies: 1}}]",
+            "",
+        ),
+    ] {
+        assert_eq!(replicated(service, top).expect_err(top).code, "bad_file", "{service}");
+    }
+}

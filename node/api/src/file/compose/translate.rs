@@ -393,6 +393,7 @@ impl Stack {
         UpRequest {
             home,
             moves_home: false,
+            is_imported: false,
             services,
             prerequisites,
             profiles: self.profiles,

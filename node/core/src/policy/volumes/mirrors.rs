@@ -157,7 +157,10 @@ impl<'a> Companions<'a> {
                 continue;
             }
             all.mirrors.push(next);
-            for (job, spec, group) in users(cluster, next) {
+            // A `compose run` ends with its node, and does not hold its project back.
+            for (job, spec, group) in users(cluster, next)
+                .filter(|(_, spec, _)| !(spec.is_one_off() && spec.wants_failover()))
+            {
                 all.users.push((job, spec, group));
                 let slot = SlotId { job, group: group.name.clone(), index: 1 };
                 for volume in Volume::of_slot(cluster, spec, &slot) {

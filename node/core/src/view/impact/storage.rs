@@ -65,6 +65,12 @@ impl Loss<'_> {
                     volume.name()
                 ))
             {
+                nodes.retain(|node| {
+                    cluster
+                        .state()
+                        .node(node)
+                        .is_some_and(|card| card.mirror_port.is_some() && !card.witness)
+                });
                 if self.voters_left() < 2 {
                     return Err(Obstacle::new(
                         format!("volume {name} would have no majority"),
@@ -119,7 +125,15 @@ impl Loss<'_> {
                 .count()
         };
         let obstacle = if report.voters.iter().filter(is_left).count() * 2 <= report.voters.len() {
-            Obstacle::new(format!("volume {name} would have no majority"), ADD_VOTER)
+            let lost = report
+                .voters
+                .iter()
+                .find(|node| cluster.is_lost(node))
+                .map(|node| cluster.node_name(node));
+            let fix = lost.map_or(ADD_VOTER.to_owned(), |lost| {
+                format!("start {lost}, or run `starling node rm {lost}` and keep three nodes")
+            });
+            Obstacle::new(format!("volume {name} would have no majority"), fix)
         } else if in_sync.is_empty() {
             Obstacle::new(
                 format!("volume {name} has no other copy in sync"),
@@ -137,7 +151,8 @@ impl Loss<'_> {
             return Ok(in_sync);
         };
         Err(Obstacle {
-            is_pending: self.voters_left() > 1 && !cluster.is_lost(&self.node),
+            is_pending: self.voters_left() > 1
+                && !report.voters.iter().any(|node| cluster.is_lost(node)),
             ..obstacle
         })
     }
