@@ -116,19 +116,18 @@ impl Projects {
             );
         }
         items.retain(|project| !project.states.is_empty());
-        if !items.is_empty() {
-            let impact = self
-                .agent
-                .store
-                .look(|core, _| impact::of_jobs(core, None, &Planned::default()))
-                .await?;
+        let judge = move |reader: crate::store::Reader<'_>| {
+            let impact = std::cell::LazyCell::new(|| {
+                impact::of_jobs(reader.core, None, &Planned::default())
+            });
             for item in &mut items {
                 item.verdict =
                     ProjectName { namespace: item.namespace.clone(), name: item.name.clone() }
-                        .verdict(&impact);
+                        .verdict(reader, &impact);
             }
-        }
-        Ok(ProjectList { items })
+            ProjectList { items }
+        };
+        Ok(self.agent.store.read(judge).await?)
     }
 
     /// A project that was never brought up is empty.

@@ -134,6 +134,8 @@ pub struct Staging {
 }
 
 impl Staging {
+    /// The names of its own directories start with this.
+    pub const RESERVED: &str = ".starling";
     pub(super) const NAME: &str = ".starling-staging";
 
     pub fn new(root: BorrowedFd<'_>) -> io::Result<Self> {
@@ -159,6 +161,35 @@ impl Staging {
     pub fn install(self, path: &str, aside: &str, kept: &BTreeSet<String>) -> io::Result<()> {
         replace(self.root.as_fd(), [&self.content, path, aside].map(str::to_owned), kept)?;
         Ok(rustix::fs::syncfs(&self.root)?)
+    }
+
+    /// Replaces the entries of the root itself, except the `kept` names and earlier copies.
+    pub fn install_entries(self, aside: &str, kept: &[&str]) -> io::Result<()> {
+        let root = self.root.as_fd();
+        rustix::fs::mkdirat(root, aside, Mode::RWXU)?;
+        let (old, new) = (
+            open_at(root, aside, OFlags::DIRECTORY)?,
+            open_at(root, &self.content, OFlags::DIRECTORY)?,
+        );
+        super::RootMetadata::of(root)?.apply(old.as_fd())?;
+        let metadata = super::RootMetadata::of(new.as_fd())?;
+        for (from, to) in [(root, old.as_fd()), (new.as_fd(), root)] {
+            for name in tree::names(from)? {
+                if !name.starts_with(Self::RESERVED.as_bytes())
+                    && !kept.iter().any(|own| own.as_bytes() == name)
+                {
+                    rustix::fs::renameat_with(
+                        from,
+                        &name[..],
+                        to,
+                        &name[..],
+                        RenameFlags::NOREPLACE,
+                    )?;
+                }
+            }
+        }
+        metadata.apply(root)?;
+        Ok(rustix::fs::syncfs(root)?)
     }
 }
 

@@ -88,7 +88,7 @@ impl Containers {
         }
         self.agent.admission(principal, move |rules| rules.existing_job(&id)).await??;
         self.agent
-            .change_project(principal, (&project.0, &project.1), |record| {
+            .change_project(principal, (&project.0, &project.1), |record: &mut ProjectRecord| {
                 record.removed.clone_from(&removed)
             })
             .await

@@ -231,7 +231,9 @@ pub(crate) async fn check_project(
     manager: &JobManager,
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
-    if spec.project().is_none() && spec.groups.iter().all(|group| group.volumes().next().is_none())
+    if spec.project().is_none()
+        && spec.binds().next().is_none()
+        && spec.groups.iter().all(|group| group.volumes().next().is_none())
     {
         return Ok(());
     }

@@ -5,7 +5,7 @@ use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
-use starling_api::file::project::ProjectRecord;
+use starling_api::file::project::Record;
 use starling_api::frameworks::document::Name;
 use starling_api::types::Accepted;
 
@@ -83,12 +83,12 @@ impl Agent {
         self.change_document(principal, name, |_| value.clone(), ack).await
     }
 
-    /// Changes the record of a Compose project.
-    pub(crate) async fn change_project(
+    /// Changes a record of a Compose project.
+    pub(crate) async fn change_project<R: Record>(
         &self,
         principal: &Principal,
         (namespace, name): (&str, &str),
-        change: impl Fn(&mut ProjectRecord),
+        change: impl Fn(&mut R),
     ) -> Result<(), ServiceError> {
         let changed = |old: Option<&Value>| {
             let mut record =
@@ -96,8 +96,7 @@ impl Agent {
             change(&mut record);
             serde_json::to_value(record).ok()
         };
-        self.change_document(principal, ProjectRecord::name(namespace, name), changed, Ack::Local)
-            .await
+        self.change_document(principal, R::name(namespace, name), changed, Ack::Local).await
     }
 
     async fn change_document(

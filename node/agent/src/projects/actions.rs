@@ -319,14 +319,18 @@ impl Projects {
             && self
                 .agent
                 .store
-                .read(move |reader| reader.project(&key.namespace, &key.name).conversion)
+                .read(move |reader| reader.project_storage(&key.namespace, &key.name).conversion)
                 .await?
                 .is_some()
         {
             self.agent
-                .change_project(principal, (&project.namespace, &project.name), |record| {
-                    record.conversion = None
-                })
+                .change_project(
+                    principal,
+                    (&project.namespace, &project.name),
+                    |record: &mut starling_api::file::project::StorageRecord| {
+                        record.conversion = None
+                    },
+                )
                 .await?;
         }
         let stopped = members.iter().filter(|member| starts && !member.is_live());

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
-use starling_api::file::project::{ProjectRecord, Replace, UpRequest};
+use starling_api::file::project::{ProjectRecord, Record, Replace, StorageRecord, UpRequest};
 use starling_api::file::storage::{self, Layout, Move, Original, Reservation};
 use starling_api::types::Complaint;
 use starling_api::volumes::replication::ReplicationRequest;
@@ -113,8 +113,14 @@ impl Conversion {
         let record = this.record(projects).await?;
         this.former_copies = record.copies;
         let members = projects.members(principal, &this.project, None).await?;
+        let ProjectName { namespace, name } = this.project.clone();
+        let written = projects
+            .agent
+            .store
+            .read(move |reader| reader.project(&namespace, &name).data_paths)
+            .await?;
         let has_run = this.request.is_imported
-            || !record.data_paths.is_empty()
+            || !written.is_empty()
             || members
                 .iter()
                 .filter_map(|member| member.job.as_ref())
@@ -169,19 +175,19 @@ impl Conversion {
         }
     }
 
-    async fn record(&self, projects: &Projects) -> Result<ProjectRecord, Gone> {
+    async fn record(&self, projects: &Projects) -> Result<StorageRecord, Gone> {
         let project = self.project.clone();
         projects
             .agent
             .store
-            .read(move |reader| reader.project(&project.namespace, &project.name))
+            .read(move |reader| reader.project_storage(&project.namespace, &project.name))
             .await
     }
 
-    async fn change(
+    async fn change<R: Record>(
         &self,
         projects: &Projects,
-        change: impl Fn(&mut ProjectRecord),
+        change: impl Fn(&mut R),
     ) -> Result<(), ServiceError> {
         let _alone = projects.recording.lock().await;
         projects
@@ -275,7 +281,10 @@ impl Conversion {
         if (old.copies, old.conversion) == (copies, id) {
             return Ok(());
         }
-        self.change(projects, |record| (record.copies, record.conversion) = (copies, id)).await
+        self.change(projects, |record: &mut StorageRecord| {
+            (record.copies, record.conversion) = (copies, id)
+        })
+        .await
     }
 
     /// Returns notices. After a failure the old services run again.
@@ -294,7 +303,8 @@ impl Conversion {
         let _alone = projects.converting.lock().await;
         let result = self.copy(projects, operator).await;
         if result.is_err() && self.record(projects).await?.conversion == Some(self.id) {
-            self.change(projects, |record| record.copies = self.former_copies).await?;
+            self.change(projects, |record: &mut StorageRecord| record.copies = self.former_copies)
+                .await?;
             let members = projects.members(&self.principal, &self.project, None).await?;
             for member in members
                 .iter()
@@ -360,11 +370,13 @@ impl Conversion {
         let is_outdated = |path: &String| {
             moves.iter().any(|step| matches!(&step.original, Original::Path(_, moved) if Path::new(path).starts_with(moved)))
         };
-        let commit = |record: &mut ProjectRecord| {
-            record.layout = next.clone();
-            record.data_paths.retain(|path| !is_outdated(path));
-        };
-        self.change(projects, commit).await?;
+        self.change(projects, |record: &mut StorageRecord| record.layout = next.clone()).await?;
+        // The commit stands. A path that stays listed only makes backups larger.
+        let _listed = self
+            .change(projects, |record: &mut ProjectRecord| {
+                record.data_paths.retain(|path| !is_outdated(path))
+            })
+            .await;
         let notice = format!(
             "these outdated copies are kept until you delete them: {}",
             outdated.join(", ")
@@ -376,15 +388,19 @@ impl Conversion {
     pub(super) async fn finish(&self, projects: &Projects) -> Result<Option<String>, ServiceError> {
         let record = self.record(projects).await?;
         if record.conversion == Some(self.id) {
-            self.change(projects, |record| _ = record.conversion.take_if(|id| *id == self.id))
-                .await?;
+            self.change(projects, |record: &mut StorageRecord| {
+                _ = record.conversion.take_if(|id| *id == self.id)
+            })
+            .await?;
         }
         let _absent = fs::remove_file(self.file(projects));
         if record.copies.is_some()
+            || record.conversion.is_some_and(|id| id != self.id)
             || projects.volumes.mirror(&self.project.volume()).await?.is_none()
         {
             return Ok(None);
         }
+        let _alone = projects.converting.lock().await;
         let (name, plain) = (
             self.project.qualified_volume(),
             ReplicationRequest { copies: Some(1), ..ReplicationRequest::default() },

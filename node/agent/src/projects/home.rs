@@ -94,10 +94,14 @@ impl Projects {
         };
         let definitions = tokio::task::spawn_blocking(find).await.ok().flatten();
         self.agent
-            .change_project(principal, (&project.namespace, &project.name), |record| {
-                record.note_up(home, data_paths);
-                definitions.iter().for_each(|found| record.definitions.clone_from(found));
-            })
+            .change_project(
+                principal,
+                (&project.namespace, &project.name),
+                |record: &mut starling_api::file::project::ProjectRecord| {
+                    record.note_up(home, data_paths);
+                    definitions.iter().for_each(|found| record.definitions.clone_from(found));
+                },
+            )
             .await
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::id::NodeId;
 use gossip_core::spec::reference;
+use starling_api::file::project::{ProjectRecord, StorageRecord};
 use starling_api::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
 use starling_core::Core;
 use starling_core::problems::{Code, Condition, PLANNED_WORK};
@@ -32,7 +33,7 @@ pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> I
 /// The host paths of a node that jobs write or projects have written, each with its namespace.
 pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(String, String)> {
     let mut all = BTreeSet::new();
-    for (project, record) in ProjectName::records(reader)
+    for (project, record) in ProjectName::records::<ProjectRecord>(reader)
         .filter(|(_, record)| record.home.as_ref().is_some_and(|home| home.node == node))
     {
         all.extend(record.data_paths.into_iter().map(|path| (project.namespace.clone(), path)));
@@ -50,7 +51,11 @@ pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(Strin
 
 impl ProjectName {
     /// `None` if nothing of it runs.
-    pub(super) fn verdict(&self, impact: &Impact) -> Option<Verdict> {
+    pub(super) fn verdict(&self, reader: Reader<'_>, impact: &Impact) -> Option<Verdict> {
+        if reader.project_storage(&self.namespace, &self.name).conversion.is_some() {
+            let text = "is being converted; fix: wait, or repeat `starling compose up` if its node was lost".to_owned();
+            return Some(Verdict { survives: false, pending: true, text });
+        }
         let is_own = |job: &JobImpact| {
             job.namespace == self.namespace && job.project.as_ref() == Some(&self.name)
         };
@@ -63,7 +68,8 @@ pub(crate) fn conditions(reader: Reader<'_>) -> Vec<Condition> {
     let facts = std::cell::LazyCell::new(|| {
         (of_jobs(core, None, &Planned::default()), core.volume_views())
     });
-    let replicated = ProjectName::records(reader).filter(|(_, record)| record.copies > Some(1));
+    let replicated =
+        ProjectName::records::<StorageRecord>(reader).filter(|(_, record)| record.copies > Some(1));
     let condition = |project: ProjectName| {
         let (impact, volumes) = &*facts;
         let own = volumes
@@ -73,7 +79,7 @@ pub(crate) fn conditions(reader: Reader<'_>) -> Vec<Condition> {
             .and_then(|volume| volume.replication.as_ref())
             .is_some_and(|own| !own.problems.is_empty() && !own.has_immovable_jobs);
         let verdict =
-            project.verdict(impact).filter(|verdict| !verdict.survives && !is_reported)?;
+            project.verdict(reader, impact).filter(|verdict| !verdict.survives && !is_reported)?;
         let name = reference(&project.namespace, &project.name);
         let lost = core
             .state()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::Provided;
 use gossip_core::spec::{CONTAINER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use starling_api::file::project::{
-    Home, NUMBER_LABEL, ProjectJob, ProjectRecord, ProjectSummary, ProjectTask, is_scaled_away,
+    Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask, Record, is_scaled_away,
 };
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::{Instance, Workload};
@@ -43,9 +43,9 @@ impl ProjectName {
         Ok(Self { namespace, name: name.to_owned() })
     }
 
-    pub(super) fn records(reader: Reader<'_>) -> impl Iterator<Item = (Self, ProjectRecord)> {
+    pub(super) fn records<R: Record>(reader: Reader<'_>) -> impl Iterator<Item = (Self, R)> {
         reader.documents.list(Collection::Projects, None).filter_map(|document| {
-            let (name, record) = ProjectRecord::of(document)?;
+            let (name, record) = R::of(document)?;
             Some((Self { namespace: document.namespace.clone(), name: name.to_owned() }, record))
         })
     }
@@ -152,7 +152,7 @@ impl ProjectName {
             if is_new { reader.core.state().cluster_settings().compose_copies } else { 1 };
         ProjectSummary {
             name: self.name.clone(),
-            copies: record.copies.or(Some(default)),
+            copies: reader.project_storage(&self.namespace, &self.name).copies.or(Some(default)),
             verdict: None,
             namespace: self.namespace.clone(),
             home,

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{JobSpec, Program};
-use starling_api::file::project::{ActionRequest, ProjectJob, ServiceRequest, inherited_volumes};
+use starling_api::file::project::{
+    ActionRequest, ProjectJob, ServiceRequest, StorageRecord, inherited_volumes,
+};
 use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservation};
 use starling_api::types::Complaint;
 use starling_api::volumes::VolumeReport;
@@ -39,39 +41,65 @@ impl ProjectName {
         let ((namespace, name), state) = (self.volume(), reader.core.state());
         let exists = state.mirror_named(&namespace, &name).is_some()
             || state.volume_settings(&namespace, &name).is_some();
-        if exists { reader.project(&namespace, &self.name).layout } else { Layout::default() }
+        if exists {
+            reader.project_storage(&namespace, &self.name).layout
+        } else {
+            Layout::default()
+        }
     }
 }
 
 /// Refuses a job that would use an outdated copy of a project's data.
 pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
-    let moved = moved_volumes(reader);
-    let mut named = spec.groups.iter().flat_map(|group| group.volumes());
-    if let Some(project) =
-        named.find_map(|(name, _)| moved.get(&(spec.namespace.clone(), name.to_owned())))
-    {
-        return Err(outdated(spec, project));
-    }
+    check_originals(reader, spec)?;
     let Some(name) = spec.project() else { return Ok(()) };
-    let record = reader.project(&spec.namespace, name);
     let layout =
         ProjectName { namespace: spec.namespace.clone(), name: name.to_owned() }.layout(reader);
-    let directory =
-        record.home.and_then(|home| home.directory).filter(|_| spec.project_service().is_some());
+    let is_unconverted = reader.project_storage(&spec.namespace, name).copies > Some(1)
+        && !layout.is_empty()
+        && !spec.wants_failover();
     let is_outdated = spec.groups.iter().any(|group| {
         let mut inside =
             group.project_volume().into_iter().flat_map(|volume| volume.paths.values());
-        let mut outside = spec
-            .written_paths()
-            .filter_map(|path| storage::file_part(directory.as_ref()?, path.as_ref()));
-
-        let is_unconverted =
-            record.copies > Some(1) && !layout.is_empty() && !spec.wants_failover();
         inside.any(|path| !layout.has(&ProjectVolume::path_of_replica(path, 1)) && group.count > 0)
-            || outside.any(|part| layout.has(&part))
             || (is_unconverted && group.keeps_files())
     });
     if is_outdated { Err(outdated(spec, name)) } else { Ok(()) }
+}
+
+/// Refuses a job that mounts a volume or a host path whose live data is in a project volume.
+pub(crate) fn check_originals(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
+    let moved = moved_volumes(reader);
+    let project = spec.groups.iter().find_map(|group| {
+        let of_path = |(path, is_written): (&str, bool)| {
+            let project = moved_path(reader, group.pinned_node(), path)?;
+            let is_outdated = match spec.project() == Some(&project.name) {
+                true => is_written && spec.project_service().is_some(),
+                // Tools must still be able to work on a checkout that is mounted whole.
+                false => !project.layout(reader).has(storage::FILES),
+            };
+            is_outdated.then_some(project.name)
+        };
+        let named = group
+            .volumes()
+            .find_map(|(name, _)| moved.get(&(spec.namespace.clone(), name.to_owned())));
+        named.cloned().or_else(|| group.binds().find_map(of_path))
+    });
+    project.map_or(Ok(()), |project| Err(outdated(spec, &project)))
+}
+
+/// The project whose volume has the live data of a host path.
+fn moved_path(reader: Reader<'_>, node: Option<NodeId>, path: &str) -> Option<ProjectName> {
+    ProjectName::records::<StorageRecord>(reader).find_map(|(project, _)| {
+        let home = reader
+            .project(&project.namespace, &project.name)
+            .home
+            .filter(|home| node.is_none_or(|node| node == home.node))?;
+        project
+            .layout(reader)
+            .has(&storage::file_part(&home.directory?, path.as_ref())?)
+            .then_some(project)
+    })
 }
 
 fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
@@ -85,7 +113,8 @@ fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
 /// The volumes whose live data is in a project volume, each with its project.
 pub(crate) fn moved_volumes(reader: Reader<'_>) -> BTreeMap<(String, String), String> {
     let mut all = BTreeMap::new();
-    for (project, _) in ProjectName::records(reader).filter(|(_, record)| !record.layout.is_empty())
+    for (project, _) in ProjectName::records::<StorageRecord>(reader)
+        .filter(|(_, record)| !record.layout.is_empty())
     {
         let layout = project.layout(reader);
         let names = layout.inside().filter_map(|part| part.strip_prefix(storage::VOLUMES));
@@ -275,9 +304,11 @@ impl Projects {
             None => {
                 self.volumes.changeable(principal, &name).await?;
                 self.agent
-                    .change_project(principal, (&project.namespace, &project.name), |record| {
-                        record.layout = Layout::default()
-                    })
+                    .change_project(
+                        principal,
+                        (&project.namespace, &project.name),
+                        |record: &mut StorageRecord| record.layout = Layout::default(),
+                    )
                     .await?;
                 self.volumes.declare_replication(principal, &name, request, home).await
             }
@@ -293,33 +324,32 @@ impl Projects {
         })
     }
 
-    /// Refuses to refill a volume whose live data is elsewhere.
+    /// Refuses to refill a volume or a host path whose live data is elsewhere.
     pub(crate) async fn check_not_moved(
         &self,
         principal: &Principal,
         volume: &str,
     ) -> Result<(), ServiceError> {
-        let Ok(name) = starling_api::volumes::parse_name(&principal.qualify(volume)) else {
-            return Ok(());
+        let (name, path) =
+            (starling_api::volumes::parse_name(&principal.qualify(volume)).ok(), volume.to_owned());
+        let find = move |reader: Reader<'_>| match name.filter(|_| !path.starts_with('/')) {
+            Some(key) => {
+                Some(ProjectName { name: moved_volumes(reader).remove(&key)?, namespace: key.0 })
+            }
+            None => moved_path(reader, None, &path),
         };
-        let Some(project) = self
-            .agent
-            .store
-            .read(moved_volumes)
-            .await?
-            .remove(&name)
-            .filter(|_| principal.sees(&name.0))
+        let Some(project) =
+            self.agent.store.read(find).await?.filter(|project| principal.sees(&project.namespace))
         else {
             return Ok(());
         };
         let complaint = Complaint::new(
             "data_moved",
-            format!("the project {project} no longer uses the volume {volume}"),
+            format!("the project {} no longer uses {volume}", project.name),
         );
         Err(ServiceError::conflict(complaint.hint(format!(
-            "its data is {} in the volume {}",
-            storage::volume_part(&name.1),
-            storage::volume_name(&project)
+            "its data is in the volume {}; use that, or first run `starling compose up --copies 1`",
+            project.volume().1
         ))))
     }
 
@@ -356,9 +386,11 @@ impl Projects {
             // A named volume's original may still exist, and must not return.
             if part.starts_with(ProjectVolume::ANONYMOUS) {
                 self.agent
-                    .change_project(principal, (&project.namespace, &project.name), |record| {
-                        _ = record.layout.0.remove(&part)
-                    })
+                    .change_project(
+                        principal,
+                        (&project.namespace, &project.name),
+                        |record: &mut StorageRecord| _ = record.layout.0.remove(&part),
+                    )
                     .await?;
             }
         }

@@ -12,7 +12,7 @@ use gossip_core::id::NodeId;
 use runtime::volume::subtree::{self, Size, Staging};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use starling_api::access::Role;
-use starling_api::file::storage::{Move, Original};
+use starling_api::file::storage::{FILES, Move, Original};
 use starling_api::types::Complaint;
 use starling_api::volumes::{CopyView, ImportVolumeQuery, VolumeView, VolumesQuery};
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -204,6 +204,22 @@ impl Transfer<'_> {
             Original::Path(node, path) => {
                 let Some(size) = size else { return Ok(None) };
                 drop(inside.run(Operation::Forget(part.clone())).await?);
+                let (above, name) = self.open(*node, path, Use::Write).await?;
+                let is_mount = rustix::fs::openat2(
+                    above,
+                    name,
+                    OFlags::PATH | OFlags::CLOEXEC,
+                    Mode::empty(),
+                    ResolveFlags::NO_XDEV,
+                )
+                .is_err_and(|error| error == rustix::io::Errno::XDEV);
+                // A mount point cannot be renamed, and the user's shell is in the project's directory.
+                let kept = match part == FILES {
+                    true => Some([".git", "lost+found"].as_slice()),
+                    false => is_mount.then_some(["lost+found"].as_slice()),
+                };
+                let kept = kept.filter(|_| outside.is_some() && !size.is_file);
+                let path = &kept.map_or(path.clone(), |_| path.join(Staging::RESERVED));
                 let ((root, rest), archive) = (
                     self.open(*node, path, Use::Write).await?,
                     SyncIoBridge::new(StreamReader::new(archive().await?)),
@@ -222,7 +238,10 @@ impl Transfer<'_> {
                 let install = move || {
                     let mut staging = Staging::new(root.as_fd())?;
                     staging.unpack(archive, size.is_file)?;
-                    staging.install(&rest, &format!("{rest}{suffix}"), &[].into())
+                    match kept {
+                        Some(kept) => staging.install_entries(&format!("{rest}{suffix}"), kept),
+                        None => staging.install(&rest, &format!("{rest}{suffix}"), &[].into()),
+                    }
                 };
                 blocking(original, install).await.map(|()| outside.map(|_| aside))
             }

@@ -110,7 +110,7 @@ impl Projects {
         let recorded = self
             .agent
             .store
-            .read(move |reader| reader.project(&key.namespace, &key.name).layout)
+            .read(move |reader| reader.project_storage(&key.namespace, &key.name).layout)
             .await?;
         let is_used = |part: &str| {
             request.parts.keys().any(|own| is_within(own, part) || is_within(part, own))

@@ -9,7 +9,7 @@ use gossip_core::rendezvous;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
-use starling_api::file::project::ProjectRecord;
+use starling_api::file::project::{ProjectRecord, Record, StorageRecord};
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_core::Core;
@@ -70,7 +70,15 @@ impl Reader<'_> {
     }
 
     pub(crate) fn project(self, namespace: &str, name: &str) -> ProjectRecord {
-        let document = self.documents.named(&ProjectRecord::name(namespace, name)).next();
+        self.record(namespace, name)
+    }
+
+    pub(crate) fn project_storage(self, namespace: &str, name: &str) -> StorageRecord {
+        self.record(namespace, name)
+    }
+
+    fn record<R: Record>(self, namespace: &str, name: &str) -> R {
+        let document = self.documents.named(&R::name(namespace, name)).next();
         document
             .and_then(|document| serde::Deserialize::deserialize(&document.value).ok())
             .unwrap_or_default()

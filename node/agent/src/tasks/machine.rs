@@ -215,6 +215,7 @@ pub(crate) async fn launch(
         return Fault::Machines(not_started(125, reason)).input(id);
     }
     let narrowed = async {
+        super::project::check_originals(&launcher.agent, &launch).await?;
         super::project::narrow_mounts(&launcher.agent, &launch, &mut request).await?;
         super::pod::volumes::provide(&launcher, &launch, sub_paths, &mut request).await
     };

@@ -16,10 +16,13 @@ use starling_core::worker::allocation::{STUCK_AFTER, streak_of};
 use tokio::time::Instant;
 
 use crate::agent::Agent;
+use crate::store::Reader;
 
 /// A dependency that does not come up must not keep the others down.
 const READY_WITHIN: Duration = Duration::from_secs(300);
 const PLACED_WITHIN: Duration = Duration::from_secs(30);
+/// A job may arrive before the layout that it was made for.
+const LAYOUT_WITHIN: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) async fn await_dependencies(agent: &Agent, launch: &Launch) {
@@ -68,6 +71,28 @@ fn patience(core: &Core, now: WallTime, spec: &JobSpec) -> Option<Duration> {
         })
     });
     awaited.max()
+}
+
+/// An older agent accepts a service that uses the originals of a replicated project.
+pub(super) async fn check_originals(agent: &Agent, launch: &Launch) -> io::Result<()> {
+    let (began, hash) = (Instant::now(), launch.generation.spec);
+    let refusal = move |reader: Reader<'_>| {
+        let spec = reader
+            .core
+            .state()
+            .spec(&hash)
+            .filter(|spec| spec.project().is_some() && !spec.wants_failover())?;
+        crate::projects::storage::check_originals(reader, spec).err()
+    };
+    while !launch.task.mounts().is_empty()
+        && let Ok(Some(error)) = agent.store.read(refusal).await
+    {
+        if began.elapsed() > LAYOUT_WITHIN {
+            return Err(io::Error::other(error.one_line()));
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+    Ok(())
 }
 
 /// The volumes of the request have their directories' names by now. The runtime follows no link in them.

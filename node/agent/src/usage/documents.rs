@@ -8,7 +8,10 @@ use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use runtime::image::Digest;
 use serde::Deserialize;
 use starling_api::file::resources::ProfileNeeds;
-use starling_api::file::{project::ProjectRecord, storage};
+use starling_api::file::{
+    project::{Record as _, StorageRecord},
+    storage,
+};
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
 use starling_api::frameworks::kubernetes::{Resource, is_terminating, items, values_of};
@@ -93,7 +96,7 @@ pub(super) fn add_profiles(
     for document in documents.list(Collection::Projects, None) {
         let Document { namespace, name, value, .. } = &**document;
         // Docker would never prune a project's directories.
-        if let Some((project, record)) = ProjectRecord::of(document)
+        if let Some((project, record)) = StorageRecord::of(document)
             && record.layout.inside().any(|part| part.starts_with(storage::FILES))
         {
             usage.add(

@@ -79,13 +79,38 @@ pub struct ProjectRecord {
     /// Its Compose files on the home node, and the files that go with them, for backups.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub definitions: BTreeSet<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+}
+
+/// Where a project's data is. An older agent would drop these fields from a [`ProjectRecord`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StorageRecord {
     pub copies: Option<u8>,
-    #[serde(skip_serializing_if = "Layout::is_empty")]
     pub layout: Layout,
     /// The id of the conversion that is under way.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub conversion: Option<u32>,
+}
+
+/// A document of which each project has one.
+pub trait Record: Default + Serialize + serde::de::DeserializeOwned {
+    const PREFIX: &str;
+
+    /// With the name of its project.
+    fn of(document: &Document) -> Option<(&str, Self)> {
+        Some((document.name.strip_prefix(Self::PREFIX)?, Self::deserialize(&document.value).ok()?))
+    }
+
+    fn name(namespace: &str, project: &str) -> Name {
+        Name::new(Collection::Projects, namespace, &format!("{}{project}", Self::PREFIX))
+    }
+}
+
+impl Record for ProjectRecord {
+    const PREFIX: &str = "home/";
+}
+
+impl Record for StorageRecord {
+    const PREFIX: &str = "storage/";
 }
 
 impl ProjectRecord {
@@ -115,15 +140,6 @@ impl ProjectRecord {
             }
             _ => self.definitions,
         }
-    }
-
-    /// With the name of its project.
-    pub fn of(document: &Document) -> Option<(&str, Self)> {
-        Some((document.name.strip_prefix("home/")?, Self::deserialize(&document.value).ok()?))
-    }
-
-    pub fn name(namespace: &str, project: &str) -> Name {
-        Name::new(Collection::Projects, namespace, &format!("home/{project}"))
     }
 }
 

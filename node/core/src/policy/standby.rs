@@ -19,7 +19,7 @@ use crate::worker::stock::Stock;
 pub(crate) fn missing_images(view: View<'_>) -> Vec<ImageSpec> {
     let (cluster, mut images) = (view.cluster, Vec::new());
     for (job, spec) in cluster.state().services().filter(|(_, spec)| !spec.global) {
-        for group in &spec.groups {
+        for group in spec.groups.iter().filter(|group| group.project_volume().is_none()) {
             let all = group.tasks.iter().flat_map(|task| task.images());
             let mut missing = all.filter(|image| lacks(view, cluster.me(), image)).peekable();
             let claims = cluster.state().claims_in(*job, &group.name);

@@ -95,7 +95,6 @@ impl Task<'_> {
 /// The cluster without one node, as its tasks are placed again.
 struct Loss<'a> {
     view: View<'a>,
-    node: NodeId,
     name: String,
     planned: &'a Planned,
     survivors: BTreeSet<NodeId>,
@@ -112,7 +111,6 @@ impl<'a> View<'a> {
         let name = self.cluster.node_name(&node);
         let mut loss = Loss {
             view: self,
-            node,
             name,
             planned,
             survivors,

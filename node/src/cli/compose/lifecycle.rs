@@ -138,7 +138,12 @@ pub(super) async fn run(
     {
         add_files(&mut request, &edits, deployment, client, out).await?;
     }
-    deployment.act(request, done, client, out).await.map(|()| 0)
+    let has_shipped = request.shipped.values().any(|files| !files.is_empty());
+    deployment.act(request, done, client, out).await?;
+    if has_shipped && deployment.view.summary.copies > Some(1) {
+        super::up::verdict(deployment, client, out).await?;
+    }
+    Ok(0)
 }
 
 /// Delivers and ships the files of the services that start.

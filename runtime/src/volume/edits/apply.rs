@@ -182,6 +182,9 @@ impl Target<'_> {
         let (mut live, kind) = (Live::of(self.root, self.path)?, edit.version.kind());
         if kind.is_dir() {
             ownership::create_below(&self.root.try_clone_to_owned()?, self.path)?;
+            if let Some(live) = live.as_ref().filter(|_| self.has_new_mode) {
+                return ownership::set_mode(&live.handle, edit.version.mode);
+            }
             let created =
                 live.is_none().then(|| subtree::open_at(self.root, self.path, OFlags::PATH));
             return created.map_or(Ok(()), |directory| {

@@ -137,6 +137,15 @@ impl Scan {
             None if history.is_unknown(path) => Some(Action::Record),
             // A new clone may have the seed of a file that a task has rewritten since.
             Some(old) if old.may_be_data && !self.is_home => Some(Action::Record),
+            // Another checkout may only have another umask.
+            Some(old)
+                if self.is_home
+                    && version.kind().is_dir()
+                    && old.version.mode != version.mode
+                    && changed_at(source) >= old.at =>
+            {
+                Some(Action::Write)
+            }
             Some(old)
                 if old.version.content() == version.content()
                     && is_executable(old.version) == is_executable(version) =>

@@ -236,6 +236,15 @@ impl Mounts {
         let wanted = part.clone().filter(|_| project.replicates(site, &source));
         let deployed_copy =
             deployed.and_then(|job| kept_copy(site, job, &target, (site.inspect)(&path).is_none()));
+        let was_shipped = deployed
+            .is_some_and(|job| job.spec.wants_failover() && shipped_copy(job, &target).is_some());
+        if was_shipped && site.copies == 1 && (site.inspect)(&path).is_none() {
+            return Err(keys.fail(
+                "volumes",
+                &format!("{source} is missing; first fetch {target} with `starling compose cp`"),
+            ));
+        }
+        let is_file = (site.inspect)(&path).is_some_and(|found| found.is_file);
         let how = match bind {
             _ if wanted.is_some()
                 && (is_shared
@@ -257,7 +266,9 @@ impl Mounts {
                 LocalUse::Shipped
             }
             None if !is_written => LocalUse::Shipped,
-            None if (site.inspect)(&path).is_some_and(|found| found.is_file) => {
+            // No other volume can hold a single file.
+            None if is_file && is_inside => LocalUse::Replicated { is_new: false },
+            None if is_file => {
                 keys.warn(
                     "volumes",
                     &format!(
@@ -423,7 +434,6 @@ fn kept_copy(
     target: &str,
     is_missing: bool,
 ) -> Option<Provided> {
-    let container = job.spec.groups.first()?.tasks.first()?.run.container()?;
     let reads_original = |task: &ProjectTask| {
         task.view.state.is_alive() && !task.shipped.iter().any(|copy| copy == target)
     };
@@ -432,11 +442,16 @@ fn kept_copy(
     } else {
         !site.is_at_home && site.keeps_placement && job.tasks.iter().any(reads_original)
     };
+    shipped_copy(job, target).filter(|_| is_kept)
+}
+
+fn shipped_copy(job: &ProjectJob, target: &str) -> Option<Provided> {
+    let container = job.spec.groups.first()?.tasks.first()?.run.container()?;
     let copy = container
         .provided
         .iter()
         .find(|mount| mount.target == target && matches!(mount.source, Provided::Files(_)));
-    copy.filter(|_| is_kept).map(|mount| mount.source.clone())
+    copy.map(|mount| mount.source.clone())
 }
 
 /// The node that a deployed job is pinned to, and the path of that node that it binds at `target`.
