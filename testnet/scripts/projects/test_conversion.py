@@ -73,3 +73,35 @@ def test_there_and_back_through_power_cuts(cluster):
     assert any(name.startswith("convert_named.old-") for name in cluster.volumes())
     wait_until("a plain volume", lambda: not volume.view().get("replication"), TIMEOUT)
     assert project.up() == []
+
+
+def test_converting_back_keeps_the_checkout_in_place(cluster):
+    project = home_project(cluster, "whole")
+    project.write({"rows": "seed\n", ".git/HEAD": "old"})
+    project.define({"app": service(volumes=[".:/app"])})
+    project.up("--copies=2")
+    append(project, "app", ["/app/rows"], "replicated")
+    inode = project.files.stat().st_ino
+    (project.files / ".git/HEAD").unlink()
+
+    project.up("--copies=1")
+    append(project, "app", ["/app/rows"], "back")
+    assert project.files.stat().st_ino == inode
+    assert (project.files / "rows").read_text().split() == ["seed", "replicated", "back"]
+    assert (project.files / ".starling.old/rows").read_text() == "seed\n"
+    assert list((project.files / ".git").iterdir()) == []
+
+
+def test_outdated_directories_cannot_be_mounted(cluster):
+    project = home_project(cluster, "moved")
+    project.write({"data/rows": "seed\n"})
+    project.define({"app": service(volumes=["./data:/data"])})
+    project.up("--copies=2")
+    second = project.argv("--json", "compose", "-p", "second", "up", "-d")
+    refused = run(*second, check=False)
+    assert refused.returncode != 0
+    assert '"data_moved"' in refused.stdout + refused.stderr
+
+    (project.files / "data").chmod(0o777)
+    project.up()
+    assert project.sh("app", "stat -c %a /data") == "777"
