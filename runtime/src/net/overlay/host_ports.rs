@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
 use super::plan::{Plan, Status};
 use super::session::UPLINK_TASK;
 use crate::container::{Protocol, Publish};
 use crate::net::Ports;
 use crate::order::chain;
+
+/// A child that was just forked still has a copy of a socket that this process has closed.
+const RELEASED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Each port with the task on the bridge that it leads to: the router, or a replica itself.
 #[derive(Debug, Default)]
@@ -66,12 +70,19 @@ impl HostPorts {
                  fix: give one of the jobs another port"
             ));
         }
+        let before = Vec::from_iter(self.0.keys().copied());
         self.0.retain(|key, (task, held, _)| {
             wanted.get(key).is_some_and(|new| (&new.0, &new.1) == (task, held))
         });
         for (key, (task, publish)) in wanted {
             let Entry::Vacant(place) = self.0.entry(key) else { continue };
-            match Ports::hold(std::slice::from_ref(&publish)) {
+            let (began, hold) = (Instant::now(), || Ports::hold(std::slice::from_ref(&publish)));
+            let mut result = hold();
+            while result.is_err() && before.contains(&key) && began.elapsed() < RELEASED_WITHIN {
+                std::thread::sleep(RELEASED_WITHIN / 100);
+                result = hold();
+            }
+            match result {
                 Ok(held) => _ = place.insert((task, publish, held)),
                 Err(error) => {
                     let warning = format!("ingress is closed on this node: {}", chain(&error));
