@@ -105,3 +105,8 @@ def test_outdated_directories_cannot_be_mounted(cluster):
     (project.files / "data").chmod(0o777)
     project.up()
     assert project.sh("app", "stat -c %a /data") == "777"
+
+    refused = cluster.first.cli(
+        "--json", "backup", "restore", "--path", project.directory / "data", check=False
+    )
+    assert '"data_moved"' in refused.stdout + refused.stderr

@@ -409,7 +409,7 @@ impl Conversion {
         Ok(Some(match record.layout.is_empty() {
             true => format!("the volume {name} is kept; `starling volume rm {name}` deletes it"),
             false => format!(
-                "the volume {name} still has the data of services that this command did not start"
+                "the volume {name} still has live data: single files, or that of services that were not started"
             ),
         }))
     }

@@ -107,7 +107,7 @@ fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
         "data_moved",
         format!("{} would use an outdated copy of its data", spec.reference()),
     );
-    ServiceError::conflict(complaint.because(format!("`--copies` has moved the data of the project {project}")).hint("use `starling compose up` or `run`; after `up --copies 1`, other clients can use its data again"))
+    ServiceError::conflict(complaint.because(format!("`--copies` has moved the data of the project {project}")).hint("use `starling compose up` or `run` of that project; after its `up --copies 1`, others can use the data again"))
 }
 
 /// The volumes whose live data is in a project volume, each with its project.

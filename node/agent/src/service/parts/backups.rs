@@ -113,10 +113,13 @@ impl Service {
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize_cluster(Role::Admin, "restore_backup")?;
         if let Some(volume) = &request.volume {
-            self.parts
-                .projects
-                .check_not_moved(principal, volume.new_name.as_ref().unwrap_or(&volume.name))
-                .await?;
+            let name = volume.new_name.as_ref().unwrap_or(&volume.name);
+            let part =
+                volume.path.as_ref().filter(|_| volume.new_name.is_none() && name.starts_with('/'));
+            let target = part.map_or(name.clone(), |part| {
+                gossip_core::container::normalize_path(&format!("{name}/{part}"))
+            });
+            self.parts.projects.check_not_moved(principal, &target).await?;
         }
         self.parts.backups.restore(principal, request).await
     }
