@@ -63,6 +63,10 @@ def test_remote_path_seeds_a_volume_once(cluster: Cluster) -> None:
 
     project.write({"data/file": "later", "missing/file": "later"})
     project.compose("down")
+    refused = project.compose("--json", "up", "-d", check=False)
+    expect("a conflict", '"edit_conflict"' in refused.stdout + refused.stderr, True)
+    project.write({"data/file": "seed"})
+    (project.files / "missing/file").unlink()
     project.up()
     content = project.sh("a", "cat /data/file /missing/file").split()
     expect("the content after down and up", content, ["written", "written"])
