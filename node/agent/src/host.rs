@@ -5,6 +5,7 @@ pub mod clock;
 pub mod dockerd;
 pub(crate) mod grants;
 pub mod launch;
+pub(crate) mod paths;
 pub mod systemd;
 pub(crate) mod tls;
 pub mod usage;

@@ -14,7 +14,7 @@ mod preflight;
 mod prerequisites;
 mod progress;
 mod replace;
-pub(crate) mod storage;
+mod storage;
 mod transfer;
 mod up;
 

@@ -9,6 +9,7 @@ pub(crate) mod admission;
 pub(crate) mod commit;
 mod documents;
 mod history;
+pub(crate) mod layouts;
 mod publisher;
 pub(crate) mod pulse;
 mod reader;

@@ -226,7 +226,7 @@ pub struct ApplyReport {
     pub warnings: Vec<String>,
     /// Whether the jobs survive the loss of a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<crate::impact::Verdict>,
+    pub verdict: Option<crate::types::impact::Verdict>,
 }
 
 /// What was done with one job, or would be.

@@ -11,7 +11,6 @@ pub mod forecast;
 pub mod frameworks;
 
 pub mod image_types;
-pub mod impact;
 pub mod job;
 pub mod member_types;
 pub mod network;

@@ -4,6 +4,7 @@
 //! meaning. Lists are `Listing`s from the core's views; what fails answers
 //! with one `Failure`, whatever the route.
 
+pub mod impact;
 pub mod monitoring;
 pub mod settings;
 

@@ -351,7 +351,7 @@ fn spoil(dice: &mut Dice, launch: &mut Launch, c: &mut Container) -> &'static st
             "container.mounts[1].target"
         }
         17 => {
-            let name = dice.of(&["", ".", "..", "a/b", "../x", "a\0", ".hidden", "é"]).into();
+            let name = dice.of(&["", ".", "..", "a/../b", "../x", "a\0", ".hidden", "é"]).into();
             c.mounts = vec![Mount::Volume { name, target: "/x".into(), access: Access::Write }];
             "container.mounts[0].name"
         }

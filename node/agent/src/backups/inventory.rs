@@ -20,27 +20,11 @@ use starling_api::volumes::CopyRole;
 use starling_core::view::{Ended, JobState};
 
 use super::manifest::{Content, EXCLUDED, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
+use crate::host::paths::{PROVIDED, is_provided};
 use crate::objects::StoredValue;
 use crate::store::Reader;
 
 const ALWAYS_OMITTED: &str = "logs, writable layers, earlier versions of jobs, project files that no Compose file names, and the nodes' keys and settings";
-/// Every host has its own, and no application keeps data there.
-const PROVIDED: [&str; 14] = [
-    "/boot",
-    "/dev",
-    "/etc/hosts",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/resolv.conf",
-    "/etc/timezone",
-    "/lib/modules",
-    "/proc",
-    "/run",
-    "/sys",
-    "/var/lib/docker",
-    "/var/log",
-    "/var/run",
-];
 /// Restoring anything into these could break the host.
 const SYSTEM: [&str; 3] = ["/etc", "/lib", "/usr"];
 
@@ -65,9 +49,8 @@ fn is_system(path: &str) -> bool {
 }
 
 /// Whether a task misses nothing if it gets this path of another host.
-pub(crate) fn is_replaceable(path: &str, is_written: bool) -> bool {
-    let is_provided = path == "/tmp" || PROVIDED.iter().any(|own| Path::new(path).starts_with(own));
-    is_provided || (!is_written && is_system(path))
+pub(super) fn is_replaceable(path: &str, is_written: bool) -> bool {
+    is_provided(path) || (!is_written && is_system(path))
 }
 
 /// Whether it has anonymous volumes that no backup includes.
@@ -175,7 +158,7 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
 }
 
 fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest) {
-    let (core, moved) = (reader.core, crate::projects::storage::moved_volumes(reader));
+    let (core, moved) = (reader.core, crate::store::layouts::moved_volumes(reader));
     let unlisted = core.state().nodes().filter(|(_, card)| card.level < gossip_core::fact::OBJECTS);
     manifest.failures.extend(
         unlisted.map(|(_, card)| format!("the volumes of {}: it runs an older version", card.name)),

@@ -241,7 +241,7 @@ pub(crate) async fn check_project(
     manager
         .agent
         .store
-        .read(move |reader| crate::projects::storage::check_current(reader, &spec))
+        .read(move |reader| crate::store::layouts::check_current(reader, &spec))
         .await?
 }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use gossip_core::id::NodeId;
+use gossip_core::moment::WallTime;
 use gossip_core::spec::reference;
 use starling_api::file::project::{ProjectRecord, StorageRecord};
-use starling_api::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
+use starling_api::types::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
+use starling_api::volumes::backups::BackupStatus;
 use starling_core::Core;
 use starling_core::problems::{Code, Condition, PLANNED_WORK};
 use starling_core::view::Ended;
@@ -14,8 +16,8 @@ use starling_core::view::impact::Planned;
 use super::Projects;
 use super::inventory::ProjectName;
 use crate::access::Principal;
-use crate::backups::inventory::is_replaceable;
 use crate::error::ServiceError;
+use crate::host::paths::is_provided;
 use crate::store::Reader;
 
 pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> Impact {
@@ -45,7 +47,7 @@ pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(Strin
             .filter(|_| job.tasks.iter().any(|task| task.view.node == Some(node)));
         all.extend(paths.map(|path| (job.spec.namespace.clone(), path.to_owned())));
     }
-    all.retain(|(_, path)| !is_replaceable(path, true));
+    all.retain(|(_, path)| !is_provided(path));
     all
 }
 
@@ -106,6 +108,7 @@ impl Projects {
         &self,
         principal: &Principal,
         query: ImpactQuery,
+        backups: fn(&Core, WallTime) -> BackupStatus,
     ) -> Result<Impact, ServiceError> {
         let caller = principal.clone();
         let read = move |reader @ Reader { core, now, .. }: Reader<'_>| {
@@ -114,9 +117,8 @@ impl Projects {
                 .map(|text| crate::peer::members::find(core, now.moment, &text))
                 .transpose()?;
             let mut impact = of_jobs(core, only.map(|node| node.id), &Planned::default());
-            let (volumes, backups) =
-                (core.volume_views(), crate::backups::status::view(core, now.wall).volumes);
-            let moved = super::storage::moved_volumes(reader);
+            let (volumes, backups) = (core.volume_views(), backups(core, now.wall).volumes);
+            let moved = crate::store::layouts::moved_volumes(reader);
             for NodeImpact { node_id, jobs, data, .. } in &mut impact.items {
                 let lost = starling_api::volumes::given_up_with(*node_id, &volumes);
                 for volume in volumes.iter().filter(|volume| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_core::container::Provided;
 use gossip_core::spec::{CONTAINER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use starling_api::file::project::{
-    Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask, Record, is_scaled_away,
+    Home, NUMBER_LABEL, ProjectJob, ProjectSummary, ProjectTask, is_scaled_away,
 };
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::{Instance, Workload};
@@ -16,14 +16,9 @@ use crate::containers::{Container, with_job};
 use crate::error::ServiceError;
 use crate::error::validation::bad;
 use crate::store::Reader;
+pub(super) use crate::store::layouts::ProjectName;
 
 const NAME_BYTES_MAX: usize = 200;
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-pub(super) struct ProjectName {
-    pub(super) namespace: String,
-    pub(super) name: String,
-}
 
 impl ProjectName {
     /// Reads `NAME` or `NAMESPACE/NAME`.
@@ -41,13 +36,6 @@ impl ProjectName {
             )));
         }
         Ok(Self { namespace, name: name.to_owned() })
-    }
-
-    pub(super) fn records<R: Record>(reader: Reader<'_>) -> impl Iterator<Item = (Self, R)> {
-        reader.documents.list(Collection::Projects, None).filter_map(|document| {
-            let (name, record) = R::of(document)?;
-            Some((Self { namespace: document.namespace.clone(), name: name.to_owned() }, record))
-        })
     }
 
     /// All that have a job.

@@ -1,6 +1,6 @@
-//! Creates and sizes a project's volume, and keeps every job on the live copy of its data.
+//! Creates and sizes a project's volume, and places and removes its parts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
@@ -21,109 +21,12 @@ use crate::error::ServiceError;
 use crate::error::validation::bad;
 use crate::host::launch::storage::anonymous_volume;
 use crate::store::Reader;
+use crate::store::layouts::{moved_path, moved_volumes};
 use crate::volumes::subtrees::{Operation, Tree};
 
 const SIZE_MIN: u64 = 1 << 30;
 /// This much always fits, because the volume grows before it is full.
 const SMALL_BYTES: u64 = 64 << 20;
-
-impl ProjectName {
-    pub(super) fn volume(&self) -> (String, String) {
-        (self.namespace.clone(), storage::volume_name(&self.name))
-    }
-
-    pub(super) fn qualified_volume(&self) -> String {
-        format!("{}/{}", self.namespace, storage::volume_name(&self.name))
-    }
-
-    /// Once the volume was removed, the originals are all that is left.
-    pub(super) fn layout(&self, reader: Reader<'_>) -> Layout {
-        let ((namespace, name), state) = (self.volume(), reader.core.state());
-        let exists = state.mirror_named(&namespace, &name).is_some()
-            || state.volume_settings(&namespace, &name).is_some();
-        if exists {
-            reader.project_storage(&namespace, &self.name).layout
-        } else {
-            Layout::default()
-        }
-    }
-}
-
-/// Refuses a job that would use an outdated copy of a project's data.
-pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
-    check_originals(reader, spec)?;
-    let Some(name) = spec.project() else { return Ok(()) };
-    let layout =
-        ProjectName { namespace: spec.namespace.clone(), name: name.to_owned() }.layout(reader);
-    let is_unconverted = reader.project_storage(&spec.namespace, name).copies > Some(1)
-        && !layout.is_empty()
-        && !spec.wants_failover();
-    let is_outdated = spec.groups.iter().any(|group| {
-        let mut inside =
-            group.project_volume().into_iter().flat_map(|volume| volume.paths.values());
-        inside.any(|path| !layout.has(&ProjectVolume::path_of_replica(path, 1)) && group.count > 0)
-            || (is_unconverted && group.keeps_files())
-    });
-    if is_outdated { Err(outdated(spec, name)) } else { Ok(()) }
-}
-
-/// Refuses a job that mounts a volume or a host path whose live data is in a project volume.
-pub(crate) fn check_originals(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
-    let moved = moved_volumes(reader);
-    let project = spec.groups.iter().find_map(|group| {
-        let of_path = |(path, is_written): (&str, bool)| {
-            let project = moved_path(reader, group.pinned_node(), path)?;
-            let is_outdated = match spec.project() == Some(&project.name) {
-                true => is_written && spec.project_service().is_some(),
-                // Tools must still be able to work on a checkout that is mounted whole.
-                false => !project.layout(reader).has(storage::FILES),
-            };
-            is_outdated.then_some(project.name)
-        };
-        let named = group
-            .volumes()
-            .find_map(|(name, _)| moved.get(&(spec.namespace.clone(), name.to_owned())));
-        named.cloned().or_else(|| group.binds().find_map(of_path))
-    });
-    project.map_or(Ok(()), |project| Err(outdated(spec, &project)))
-}
-
-/// The project whose volume has the live data of a host path.
-fn moved_path(reader: Reader<'_>, node: Option<NodeId>, path: &str) -> Option<ProjectName> {
-    ProjectName::records::<StorageRecord>(reader).find_map(|(project, _)| {
-        let home = reader
-            .project(&project.namespace, &project.name)
-            .home
-            .filter(|home| node.is_none_or(|node| node == home.node))?;
-        project
-            .layout(reader)
-            .has(&storage::file_part(&home.directory?, path.as_ref())?)
-            .then_some(project)
-    })
-}
-
-fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
-    let complaint = Complaint::new(
-        "data_moved",
-        format!("{} would use an outdated copy of its data", spec.reference()),
-    );
-    ServiceError::conflict(complaint.because(format!("`--copies` has moved the data of the project {project}")).hint("use `starling compose up` or `run` of that project; after its `up --copies 1`, others can use the data again"))
-}
-
-/// The volumes whose live data is in a project volume, each with its project.
-pub(crate) fn moved_volumes(reader: Reader<'_>) -> BTreeMap<(String, String), String> {
-    let mut all = BTreeMap::new();
-    for (project, _) in ProjectName::records::<StorageRecord>(reader)
-        .filter(|(_, record)| !record.layout.is_empty())
-    {
-        let layout = project.layout(reader);
-        let names = layout.inside().filter_map(|part| part.strip_prefix(storage::VOLUMES));
-        all.extend(
-            names.map(|name| ((project.namespace.clone(), name.to_owned()), project.name.clone())),
-        );
-    }
-    all
-}
 
 /// The name under which a replica mounts an anonymous volume outside the project volume.
 fn deployed_volume(

@@ -82,7 +82,7 @@ pub(super) async fn check_originals(agent: &Agent, launch: &Launch) -> io::Resul
             .state()
             .spec(&hash)
             .filter(|spec| spec.project().is_some() && !spec.wants_failover())?;
-        crate::projects::storage::check_originals(reader, spec).err()
+        crate::store::layouts::check_originals(reader, spec).err()
     };
     while !launch.task.mounts().is_empty()
         && let Ok(Some(error)) = agent.store.read(refusal).await

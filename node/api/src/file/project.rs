@@ -157,7 +157,7 @@ pub struct ProjectSummary {
     pub copies: Option<u8>,
     /// Only in a list, and for a project that runs.
     #[serde(default)]
-    pub verdict: Option<crate::impact::Verdict>,
+    pub verdict: Option<crate::types::impact::Verdict>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -14,8 +14,8 @@ use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpRequest,
 };
 use starling_api::file::storage::{EditsQuery, Reservation};
-use starling_api::impact::{Impact, ImpactQuery};
 use starling_api::query::AckQuery;
+use starling_api::types::impact::{Impact, ImpactQuery};
 use starling_api::volumes::VolumeReport;
 
 use super::route::Route;

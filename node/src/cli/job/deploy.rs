@@ -225,7 +225,7 @@ fn show_report(report: ApplyReport, out: Output) -> Result<u8, Failed> {
 
 pub(crate) fn show_verdict(
     subject: &str,
-    verdict: Option<starling_api::impact::Verdict>,
+    verdict: Option<starling_api::types::impact::Verdict>,
     out: Output,
 ) {
     if let Some(verdict) = verdict.filter(|_| out.format == Format::Human) {

@@ -8,7 +8,7 @@ use starling_api::file::project::{
 };
 use starling_api::file::storage::Reservation;
 use starling_api::frameworks::docker::Record;
-use starling_api::impact::{Impact, ImpactQuery};
+use starling_api::types::impact::{Impact, ImpactQuery};
 use starling_api::volumes::VolumeReport;
 use starling_core::effect::Ack;
 use tokio::sync::mpsc;
@@ -79,7 +79,7 @@ impl Service {
         query: ImpactQuery,
     ) -> Result<Impact, ServiceError> {
         principal.authorize(Role::Viewer, "impact")?;
-        self.parts.projects.impact(principal, query).await
+        self.parts.projects.impact(principal, query, crate::backups::status::view).await
     }
 
     pub async fn reserve_project_volume(

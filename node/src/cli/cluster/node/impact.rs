@@ -2,9 +2,9 @@
 
 use gossip_core::spec::reference;
 use starling_agent::host::clock::wall_now;
-use starling_api::impact::{Impact, JobImpact, LostData, Outcome};
 use starling_api::text::segment;
 use starling_api::times;
+use starling_api::types::impact::{Impact, JobImpact, LostData, Outcome};
 
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
