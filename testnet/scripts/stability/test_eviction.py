@@ -88,7 +88,8 @@ def test_docker_reports_the_eviction(cluster, host):
         assert docker.exit_code("run", "--name=leak", BUSYBOX, "sh", "-c", LEAK) == 137
     state = docker.inspect("container", "leak")["State"]
     assert (state["OOMKilled"], state["ExitCode"]) == (True, 137)
-    flags = ("--since=0", "--until=0s", "--filter=container=leak", "--format={{.Action}}")
+    # The client rounds this time down to a second, so it must be in the future.
+    flags = ("--since=0", "--until=-2s", "--filter=container=leak", "--format={{.Action}}")
     assert docker.cli("events", *flags).stdout.split()[-2:] == ["oom", "die"]
     wait_for_condition(host, host, "memory-pressure")
     assert docker.inspect("node", host.name)["Status"]["Message"] == "memory-pressure"
