@@ -1,5 +1,7 @@
 """Which nodes get the copies of a volume."""
 
+from functools import partial
+
 import pytest
 
 from ..cluster import Setup, load_busybox
@@ -12,6 +14,13 @@ def large_witness(binary, scratch, number, disk_bytes):
     host = Host(binary, scratch, number, 4 * disk_bytes)
     host.flags = [*host.flags, "--witness"]
     return host
+
+
+def offers_disk(observer, host):
+    view = observer.read(f"nodes/{host.name}")
+    return (
+        "disk" in (view.get("details") or {}) and not view["witness"] and not view.get("declines")
+    )
 
 
 @pytest.fixture
@@ -46,8 +55,9 @@ def test_witness_free_space_and_drain(cluster):
     assert n3.find("image") == []
 
     restart_n3("--witness=false")
-    eventually("the witnesses", witnesses, [])
     for home in (n1, n2):
+        # A node that has just started is ready before it bids and reports its disk.
+        eventually("n3 offers its disk", partial(offers_disk, home, n3), True)
         assert Volume(cluster, f"on-{home.name}").create(home).replica == n3
     n1.cli("node", "drain", n3.name)
     eventually("the drain", lambda: bool(n1.read(f"nodes/{n3.name}").get("declines")), True)

@@ -27,7 +27,13 @@ from .steps import (
     wait_until_running,
 )
 
-DEFAULTS = {"lost_after_s": 5, "isolation_delay_s": 60, "flap_delay_s": 30, "group_alerts": True}
+DEFAULTS = {
+    "lost_after_s": 5,
+    "isolation_delay_s": 60,
+    "flap_delay_s": 30,
+    "group_alerts": True,
+    "compose_copies": 1,
+}
 # Seconds. Without a delay, a replacement runs this long after its node is lost.
 TAKEOVER = 4
 SHORT_DELAY = 12
@@ -95,9 +101,9 @@ def test_settings(cluster):
         assert api(n1, "POST /v1/settings", invalid).status in (400, 422), invalid
     assert n1.read("settings") == DEFAULTS
 
-    n1.cli("cluster", "configure", "--lost-after=10s", "--isolation-delay=1h")
+    n1.cli("cluster", "configure", "--lost-after=20s", "--isolation-delay=1h")
     n1.cli("cluster", "configure", "--flap-delay=0", "--group-alerts=false")
-    changed = dict(zip(DEFAULTS, (10, 3600, 0, False), strict=True))
+    changed = dict(zip(DEFAULTS, (20, 3600, 0, False, 1), strict=True))
     eventually("the settings on another node", lambda: n2.read("settings"), changed)
     with partitioned(n3):
         stays("n3 is lost", lambda: is_lost(n2, n3), False, 7)
