@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from ..compose.steps import home_project, remote_project, service
-from .steps import append, contents
+from ..common import run
+from ..compose.steps import eventually, home_project, http_get, remote_project, service
+from .steps import append, contents, wait_for_verdict
 
 SERVICES = {"app": service(restart="always", volumes=["./conf:/conf", "./data:/data"])}
 ORIGINAL = {"conf/a": "first", "conf/b": "first", "data/rows": "seed\n"}
@@ -66,3 +67,26 @@ def test_without_the_flag_only_the_home_edits_its_directory(cluster):
     laptop.up()
     assert settings(home) == ["home", "first"]
     assert cluster.volumes() == {}
+
+
+@pytest.mark.destroys_cluster
+def test_edit_survives_failover_to_a_disk_with_little_space(cluster):
+    home, *others = cluster.hosts
+    for host in others:
+        disk = shutil.disk_usage(host.path(host.data))
+        run(
+            "fallocate",
+            "-l",
+            str(disk.free - disk.total * 9 // 100),
+            host.path(host.data) / "ballast",
+        )
+    project = home_project(cluster, "site")
+    project.write({"www/index.html": "old"})
+    web = service("httpd -h /www", restart="always", ports=["8031:80"], volumes=["./www:/www:ro"])
+    project.define({"web": web})
+    project.up()
+    project.write({"www/index.html": "new"})
+    project.compose("restart")
+    wait_for_verdict(home, project, survives=True)
+    home.power_off()
+    eventually("the page", lambda: http_get(others[0].address, 8031), "new")

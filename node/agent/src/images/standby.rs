@@ -8,13 +8,16 @@ use gossip_core::container::ImageSpec;
 use starling_core::Core;
 use tokio::time::{Instant, sleep};
 
-use super::{ImageManager, Wanted, upkeep};
+use super::{ImageManager, Wanted, stock};
 
 /// The least time between two checks. Short-lived services are never copied.
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// How soon an image is tried again, and one that garbage collection removed is noticed.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// A standby copy leaves 5% of the disk free, or this much.
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// Runs until the agent stops.
 pub(crate) async fn run(manager: ImageManager) {
@@ -23,6 +26,14 @@ pub(crate) async fn run(manager: ImageManager) {
         keep_fetched(&manager, Core::volume_standby_images),
         keep_fetched(&manager, Core::standby_images),
     );
+}
+
+fn has_space_for(manager: &ImageManager, image: &ImageSpec) -> bool {
+    // It is on the disk twice while it is unpacked.
+    let needed = image.bytes.unwrap_or(0).saturating_mul(2);
+    stock::disk(&manager.agent.facts.data).is_none_or(|disk| {
+        disk.free.saturating_sub(needed) > (disk.all / 20).min(RESERVE_BYTES_MAX)
+    })
 }
 
 async fn keep_fetched(manager: &ImageManager, missing: fn(&Core) -> Vec<ImageSpec>) {
@@ -34,9 +45,7 @@ async fn keep_fetched(manager: &ImageManager, missing: fn(&Core) -> Vec<ImageSpe
         while let Ok(images) = manager.agent.store.look(wanted).await {
             tried.retain(|_, at: &mut Instant| at.elapsed() < RETRY_AFTER);
             for image in images.iter().filter(|it| before.contains(it)) {
-                if !upkeep::is_short(&manager.agent.facts.data)
-                    && !tried.contains_key(&image.local_id())
-                {
+                if has_space_for(manager, image) && !tried.contains_key(&image.local_id()) {
                     tried.insert(image.local_id(), Instant::now());
                     fetch_ahead(manager, image).await;
                 }
