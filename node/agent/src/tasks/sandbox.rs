@@ -38,6 +38,14 @@ pub(crate) async fn provide(
         Place::Container(container) => {
             let (name, store) =
                 (volume(&id.slot.job, id.slot.index), launcher.agent.runtime.volume_store());
+            if task.marathon.is_some() {
+                // Each start is a new task.
+                let (store, name) = (store.clone(), name.clone());
+                tokio::task::spawn_blocking(move || {
+                    store.identify(&name)?.map_or(Ok(()), |_| store.remove(&name))
+                })
+                .await??;
+            }
             let own = name.clone();
             crate::volumes::directories::create_unlisted(&launcher.volumes, name.clone()).await?;
             // The image's user is not known here.

@@ -135,10 +135,14 @@ pub(crate) fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<St
 }
 
 /// Changes with what the container runs. Tasks of an array that never restart have none: their
-/// layers would pile up by the thousand. Each start of a pod's container is clean.
+/// layers would pile up by the thousand. Each start of a pod's container or of a Marathon
+/// task is clean.
 fn revision(launch: &Launch) -> Option<TaskId> {
     let task = &launch.task;
-    if task.pod.is_some() || (launch.is_batch && launch.count > 1 && task.restart.is_none()) {
+    if task.pod.is_some()
+        || task.marathon.is_some()
+        || (launch.is_batch && launch.count > 1 && task.restart.is_none())
+    {
         return None;
     }
     let it = task.run.container()?;
