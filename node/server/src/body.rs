@@ -19,7 +19,7 @@ use starling_agent::peer::http::BODY_BYTES_MAX;
 use starling_agent::service::Principal;
 use starling_api::decode::value_count::{self, FILE_VALUES_MAX, VALUES_MAX};
 use starling_api::frameworks::mesos;
-use starling_api::frameworks::mesos::proto::{Encoding, Message, count_values};
+use starling_api::frameworks::mesos::proto::{Encoding, Message, count_values, pieces};
 use starling_api::types::Complaint;
 use tokio::time::timeout;
 
@@ -58,21 +58,31 @@ impl Limit {
         cost_per_value: COST_PER_VALUE,
         count: value_count::of_json,
     };
-    pub(crate) const KUBERNETES: Self = Self { count: value_count::of_kubernetes, ..Self::OBJECT };
-    pub(crate) const KUBERNETES_YAML: Self = Self { count: count_yaml, ..Self::OBJECT };
+    pub(crate) const KUBERNETES: Self =
+        Self { bytes: 3 << 20, count: value_count::of_kubernetes, ..Self::OBJECT };
+    pub(crate) const KUBERNETES_YAML: Self = Self { count: count_yaml, ..Self::KUBERNETES };
     pub(crate) const FILE: Self = Self {
         bytes: 16 << 20,
         values: FILE_VALUES_MAX,
         count: value_count::of_apply_request,
         ..Self::OBJECT
     };
-    /// Enough to launch about 4,000 tasks on one node. Each becomes a whole job.
+
     const MESOS: Self = Self {
         bytes: mesos::calls::BODY_BYTES_MAX,
         values: 400_000,
         cost_per_value: 3 * COST_PER_VALUE,
         ..Self::OBJECT
     };
+
+    /// Enough to launch 10,000 tasks on one node.
+    pub(crate) fn mesos_scheduler(encoding: Encoding) -> Self {
+        let count = match encoding {
+            Encoding::Json => pieces::weigh_json,
+            Encoding::Protobuf => pieces::weigh_protobuf,
+        };
+        Self { count, ..Self::MESOS }
+    }
 
     pub(crate) fn mesos<M: Message>(encoding: Encoding) -> Self {
         match encoding {

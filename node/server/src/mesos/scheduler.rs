@@ -10,7 +10,8 @@ use starling_agent::service::{Principal, Service};
 use starling_api::frameworks::FrameworkInfo;
 use starling_api::frameworks::mesos::calls::{self, Envelope};
 use starling_api::frameworks::mesos::events;
-use starling_api::frameworks::mesos::proto::scheduler::{Call, EventType};
+use starling_api::frameworks::mesos::proto::pieces;
+use starling_api::frameworks::mesos::proto::scheduler::EventType;
 
 use super::{HEARTBEAT_EVERY, Refusal, body_encoding, event_encoding, record_stream};
 use crate::body::{Limit, Unread};
@@ -27,8 +28,9 @@ pub(super) async fn call(
 ) -> Result<Response, Refusal> {
     principal.authorize(starling_api::access::Role::Deployer, "call_as_framework")?;
     let encoding = body_encoding(&headers)?;
-    let (bytes, _memory) = body.read(&principal, Limit::mesos::<Call>(encoding)).await?;
-    let body: Call = encoding.decode(&bytes)?;
+    let (bytes, _memory) = body.read(&principal, Limit::mesos_scheduler(encoding)).await?;
+    let (body, length) = (pieces::decode(encoding, &bytes)?, bytes.len());
+    drop(bytes);
     let id = match calls::envelope(&body)? {
         Envelope::Subscribe(info) => {
             return subscribe(service, principal, (ends, &headers), *info).await;
@@ -46,7 +48,7 @@ pub(super) async fn call(
         ));
     }
     let call = calls::scheduler_call(body, &gateway.framework, wall_now())?;
-    match gateway.call(&principal, call, bytes.len()).await {
+    match gateway.call(&principal, call, length).await {
         true => Ok(StatusCode::ACCEPTED.into_response()),
         false => Err(disconnected()),
     }

@@ -219,7 +219,15 @@ pub(crate) fn selector(text: &str) -> Result<Fate, String> {
 pub(crate) fn mesos_call(encoding: Encoding, bytes: &[u8]) -> Result<Fate, String> {
     let as_executor =
         encoding.decode(bytes).and_then(|call| calls::executor_calls(call, WallTime(0))).is_ok();
+    // Only a large JSON call is decoded in pieces.
+    let padded =
+        [bytes, &vec![b' '; if encoding == Encoding::Json { 64 << 10 } else { 0 }]].concat();
+    let pieced = starling_api::frameworks::mesos::proto::pieces::decode(encoding, &padded);
     let Ok(call) = encoding.decode::<scheduler::Call>(bytes) else { return fate(as_executor) };
+    ensure(
+        pieced.ok().is_none_or(|pieced| pieced.to_json() == call.to_json()),
+        "a call changes in pieces",
+    )?;
     let again = Encoding::Protobuf.decode::<scheduler::Call>(&Encoding::Protobuf.encode(&call));
     ensure(
         again.is_ok_and(|again| again.to_json() == call.to_json()),

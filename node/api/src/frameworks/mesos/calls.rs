@@ -17,7 +17,7 @@ use crate::frameworks::{
 /// The largest request body.
 pub const BODY_BYTES_MAX: usize = 8 << 20;
 /// The most tasks that one call launches or reconciles.
-const TASKS_MAX: usize = 10_000;
+pub(super) const TASKS_MAX: usize = 10_000;
 const ROLES_MAX: usize = 64;
 const INFO_BYTES_MAX: usize = 64 << 10;
 const REFUSE_MS: u64 = 5000;

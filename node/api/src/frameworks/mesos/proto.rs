@@ -6,6 +6,7 @@
 mod codec;
 mod container;
 pub mod executor;
+pub mod pieces;
 mod resource;
 pub mod scheduler;
 mod status;

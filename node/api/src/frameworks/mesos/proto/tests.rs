@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::codec::{FieldInfo, Shape};
 use super::scheduler::Call;
-use super::{Encoding, Message, count_values, executor};
+use super::{Encoding, Message, count_values, executor, pieces};
 use crate::decode::value_count;
 
 fn accept(rng: &mut StdRng) -> Value {
@@ -40,6 +40,31 @@ fn a_call_is_the_same_in_both_encodings() {
         let call: Call = Encoding::Protobuf.decode(&as_protobuf(&json)).expect("valid");
         assert_eq!(call.to_json(), json, "seed {seed}");
         assert!(Encoding::Json.record(&call).is_ascii(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_large_call_is_the_same_in_pieces_and_weighs_less() {
+    for seed in 0..10 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut json = accept(&mut rng);
+        json["accept"]["operations"] =
+            (0..100).map(|_| accept(&mut rng)["accept"]["operations"][0].take()).collect();
+        for text in [format!("{json}"), format!("{json:#}")] {
+            assert_eq!(
+                pieces::decode(Encoding::Json, text.as_bytes()).expect("valid").to_json(),
+                json
+            );
+            assert!(pieces::weigh_json(text.as_bytes()) < value_count::of_value(&json) / 4);
+            assert!(
+                pieces::decode(Encoding::Json, &text.as_bytes()[..rng.random_range(0..text.len())])
+                    .is_err()
+            );
+        }
+        json["accept"]["operations"][7]["launch"]["task_infos"][1]["command"]["arguments"] =
+            vec![""; 50_000].into();
+        assert!(pieces::weigh_json(json.to_string().as_bytes()) > 50_000);
+        assert!(pieces::weigh_protobuf(&as_protobuf(&json)) > 50_000);
     }
 }
 

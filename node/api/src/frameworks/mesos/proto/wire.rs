@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use super::codec::{FieldInfo, Message, Shape};
+use super::pieces::Tally;
 use crate::decode::value_count::OBJECT_VALUES;
 use crate::frameworks::json::{self, Bad, Field};
 
@@ -30,7 +31,7 @@ impl Encoding {
         match self {
             Self::Json => M::read(&Field::root(&json::object(body)?)),
             Self::Protobuf => {
-                scan(M::fields(), body, &mut 0)?;
+                scan(M::fields(), body, &mut 0, &mut Tally::default())?;
                 M::decode(body).map_err(malformed)
             }
         }
@@ -52,9 +53,14 @@ impl Encoding {
 
 /// Counts the values of a protobuf body as those of JSON are counted, up to its first fault.
 pub fn count_values<M: Message>(body: &[u8]) -> usize {
-    let mut count = 1;
-    let _reported_by_decode = scan(M::fields(), body, &mut count);
-    count
+    tally::<M>(body).total
+}
+
+pub(super) fn tally<M: Message>(body: &[u8]) -> Tally {
+    let (mut count, mut tally) = (1, Tally::default());
+    let _reported_by_decode = scan(M::fields(), body, &mut count, &mut tally);
+    tally.add(count);
+    tally
 }
 
 fn malformed(cause: impl std::fmt::Display) -> Bad {
@@ -62,7 +68,12 @@ fn malformed(cause: impl std::fmt::Display) -> Bad {
 }
 
 /// Checks that required fields are present, which prost does not. No message contains itself.
-fn scan(fields: &[FieldInfo], mut rest: &[u8], count: &mut usize) -> Result<(), Bad> {
+fn scan(
+    fields: &[FieldInfo],
+    mut rest: &[u8],
+    count: &mut usize,
+    pieces: &mut Tally,
+) -> Result<(), Bad> {
     let mut seen = 0_u64;
     *count += OBJECT_VALUES;
     while !rest.is_empty() {
@@ -76,7 +87,13 @@ fn scan(fields: &[FieldInfo], mut rest: &[u8], count: &mut usize) -> Result<(), 
             decode_varint(&mut value).map_err(malformed)?;
             let content = &value[..value.len() - rest.len()];
             match field.shape {
-                Shape::Message(inner) => scan(inner(), content, count)?,
+                Shape::Message(inner) if ["operations", "task_infos"].contains(&field.name) => {
+                    let mut own = 0;
+                    let result = scan(inner(), content, &mut own, pieces);
+                    pieces.add(own);
+                    result?
+                }
+                Shape::Message(inner) => scan(inner(), content, count, pieces)?,
                 // A packed list has up to one number in each byte.
                 Shape::Number => *count += content.len(),
                 Shape::Bytes => {}
