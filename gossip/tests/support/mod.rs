@@ -77,6 +77,7 @@ pub(crate) fn claim(job: JobId, index: u32) -> Claim {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),

@@ -1,5 +1,6 @@
 //! This host: what it has, its clocks, systemd, and the launches of its runtime.
 
+pub mod authority;
 pub(crate) mod budget;
 pub mod clock;
 pub mod dockerd;

@@ -2,10 +2,12 @@
 //! commit, and the cluster keeps those running.
 
 mod accounts;
+mod classes;
 mod conflicts;
 mod controller;
 mod delete;
 mod manifests;
+mod orphans;
 mod read;
 mod reconcile;
 mod stateful;
@@ -21,7 +23,7 @@ use starling_api::deploy::Done;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::status::Snapshot;
-use starling_api::frameworks::kubernetes::{Resource, meta};
+use starling_api::frameworks::kubernetes::{Resource, meta, pod};
 use starling_api::types::Complaint;
 
 pub use self::accounts::Caller;
@@ -82,6 +84,13 @@ pub enum WriteMode {
     Deploy,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DeleteOptions {
+    pub is_dry_run: bool,
+    /// Whether what the object owns stays.
+    pub orphans: bool,
+}
+
 /// The result of a write.
 #[derive(Debug)]
 pub struct Written {
@@ -127,7 +136,9 @@ impl<'a> Target<'a> {
     }
 
     pub fn is(self, object: &Value) -> bool {
-        meta(object, "name") == self.name
+        // A client may have listed a pod just before its name lost the suffix.
+        let was_named = self.resource == Resource::Pod && pod::suffixed_name(object) == self.name;
+        (meta(object, "name") == self.name || was_named)
             && (!self.resource.is_namespaced() || meta(object, "namespace") == self.namespace)
     }
 

@@ -72,6 +72,10 @@ impl StoredValue {
         Self::of(core, core.state().object(&name.id())?)
     }
 
+    pub(crate) fn has_key(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     fn decrypt(&self, node: &Key) -> Option<(ValueKey, Vec<u8>)> {
         ValueKey::decrypt(self.body.object.id(), self.body.data.as_ref()?, node, &self.keys)
     }

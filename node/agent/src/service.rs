@@ -3,6 +3,7 @@
 //! Methods take a `Principal` and typed requests, and return `ServiceError`. Front ends never
 //! see the core, gossip or the runtime.
 
+pub mod certificates;
 mod cluster;
 mod describing;
 mod forward;
@@ -62,12 +63,6 @@ impl Service {
     pub fn follow_transitions(&self, principal: &Principal) -> Result<Transitions, ServiceError> {
         principal.authorize(Role::Viewer, "follow_transitions")?;
         Ok(self.parts.agent.store.transitions())
-    }
-
-    /// The certificate chain of the HTTPS listeners.
-    pub fn certificate(&self, principal: &Principal) -> Result<Option<&str>, ServiceError> {
-        principal.authorize(Role::Viewer, "certificate")?;
-        Ok(self.parts.agent.facts.certificate.as_deref())
     }
 
     /// Tracks background tasks. The agent waits for them before it exits.

@@ -35,6 +35,9 @@ pub struct NodeDetail {
     /// Whether it votes for replicated volumes, but keeps no copies.
     #[serde(default)]
     pub witness: bool,
+    /// Its TCP listeners, by protocol.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub listeners: std::collections::BTreeMap<String, std::net::SocketAddr>,
     /// Its end of the connection to the node that answers, as a multiaddr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_at: Option<String>,

@@ -114,7 +114,17 @@ async fn handle_object(call: &Call, resource: Resource) -> Reply {
             ok(view::object(call, object))
         }
         Verb::List | Verb::Watch => {
-            let objects = call.list(resource).await?;
+            let mut objects = call.list(resource).await?;
+            if call.value("resourceVersion") == Some("0") {
+                if let Some(pod) = call.history.take_replaced(&call.history_key(), &objects) {
+                    objects = vec![pod];
+                }
+            } else if let (Resource::Pod, [pod]) = (resource, &objects[..])
+                && starling_api::frameworks::kubernetes::is_terminating(pod)
+                && call.selector()?.name().is_some()
+            {
+                call.history.record_awaited(call.history_key(), pod.clone());
+            }
             let version = call.history.record_list(call.history_key(), &objects);
             ok(view::list(call, objects, &version))
         }

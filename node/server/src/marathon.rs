@@ -196,6 +196,10 @@ async fn route(
     path: &str,
     ends: Ends,
 ) -> Reply {
+    if path.split('/').next() == Some("pods") {
+        let why = "Marathon pods are not supported; use a job with sidecars, or a Pod through the Kubernetes API";
+        return Err(Refusal(StatusCode::NOT_FOUND, json!({ "message": why })));
+    }
     let wants_text = headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/plain");
     if call.flag("dryRun") == Some(true) {
         return Err(Refusal::new(StatusCode::BAD_REQUEST, "dryRun is not supported"));

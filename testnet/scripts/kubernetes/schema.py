@@ -35,8 +35,9 @@ ROOTS = {
     "api/authorization": "SelfSubjectAccessReview SelfSubjectRulesReview",
     "api/autoscaling": "Scale",
     "api/batch": "CronJob Job",
-    "api/core": "ConfigMap Namespace Node PersistentVolumeClaim Pod Secret Service ServiceAccount",
-    "api/networking": "Ingress NetworkPolicy",
+    "api/core": "ConfigMap Namespace Node PersistentVolume PersistentVolumeClaim Pod Secret "
+    "Service ServiceAccount",
+    "api/networking": "Ingress IngressClass NetworkPolicy",
     "api/policy": "Eviction PodDisruptionBudget",
     "api/rbac": "ClusterRole ClusterRoleBinding Role RoleBinding",
     "api/storage": "StorageClass",

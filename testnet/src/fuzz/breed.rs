@@ -76,6 +76,7 @@ pub(super) fn records() -> Vec<Record> {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),
@@ -84,6 +85,7 @@ pub(super) fn records() -> Vec<Record> {
     let end = TaskEnd::Lost { reason: "it is gone".to_owned() };
     let outcome = Outcome {
         containers: Vec::new(),
+        final_update: None,
         slot,
         generation,
         epoch,

@@ -32,7 +32,11 @@ use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
 use crate::volume::Copies;
 
 /// Which rules this version knows of those that all must follow alike.
-pub const LEVEL: u32 = RETENTION;
+pub const LEVEL: u32 = CLASSES;
+
+/// From this level on a node knows ingress classes, PersistentVolumes, ExternalName Services, large
+/// Secrets and orphaned workloads.
+pub const CLASSES: u32 = 6;
 
 /// From this level on a node verifies its volumes, confirms removals and reads retained values.
 pub const RETENTION: u32 = 5;
@@ -220,6 +224,16 @@ pub struct Claim {
     /// Of a pod with a sandbox: its tasks, in the order of the spec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<crate::pod::ContainerState>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_times: Option<Box<PodTimes>>,
+}
+
+/// The life cycle of a Kubernetes pod, by its node's clock. Released agents do not state it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodTimes {
+    pub created: WallTime,
+    /// When it was told to stop.
+    pub terminating: Option<WallTime>,
 }
 
 /// How far a claimed slot is.
@@ -258,6 +272,9 @@ pub struct Outcome {
     /// Of a pod with a sandbox: all its tasks, in the order of the spec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<crate::pod::ContainerState>,
+    /// The final status update of a custom executor's task, as CBOR.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_update: Option<Box<crate::object::Blob>>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
@@ -265,6 +282,11 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 }
 
 impl Claim {
+    /// When its pod was told to stop.
+    pub fn terminating_since(&self) -> Option<WallTime> {
+        self.pod_times.as_ref()?.terminating
+    }
+
     /// What its checks of one kind came to.
     pub fn checked(&self, concern: Concern) -> Option<HealthState> {
         match concern {

@@ -63,6 +63,7 @@ mod tests {
         let epoch = Epoch { counter, tender: 1 };
         let outcome = Outcome {
             containers: Vec::new(),
+            final_update: None,
             slot,
             generation,
             epoch,

@@ -119,6 +119,7 @@ fn claim(index: u32) -> Claim {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),

@@ -169,7 +169,7 @@ impl Containers {
                     translate,
                 )
                 .await?;
-            spec = rebase(&old, &spec, &before.spec);
+            spec = rebase(&old, &spec, &before.spec)?;
             spec.groups.iter_mut().for_each(|group| group.count = group.count.max(1));
         }
         spec.update.anew = before.map_or(0, |job| job.spec.update.anew);

@@ -81,6 +81,7 @@ mod tests {
         let Claim { slot, generation, epoch, since: at, restarts, .. } = claim;
         let outcome = Outcome {
             containers: Vec::new(),
+            final_update: None,
             slot,
             generation,
             epoch,

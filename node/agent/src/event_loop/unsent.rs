@@ -88,6 +88,7 @@ pub(crate) mod tests {
             ailing: None,
             last_restart: None,
             containers: Vec::new(),
+            pod_times: None,
             address: None,
             readiness: None,
             items: Default::default(),

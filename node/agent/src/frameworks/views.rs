@@ -82,7 +82,14 @@ fn task_view(
     };
     let (node, status) = match state.outcomes(&slot).last() {
         Some((rank, outcome)) => {
-            (rank.node, status(TaskState::Gone, outcome.at).ended(&outcome.end))
+            let sent = outcome
+                .final_update
+                .as_ref()
+                .and_then(|blob| gossip_core::codec::from_cbor(&blob.0).ok());
+            (
+                rank.node,
+                sent.unwrap_or_else(|| status(TaskState::Gone, outcome.at).ended(&outcome.end)),
+            )
         }
         None => {
             let (node, claim) = state.claims(&slot).next()?;

@@ -293,7 +293,9 @@ async fn from_registry(
         true => sources::Tagging::Cached,
         false => sources::Tagging::Untagged,
     };
-    let pull = sources::pull(manager, sources::PullRequest { name, platforms, pinned, tagging });
+    let secrets = sources::PullSecrets::of_image(&manager.agent, wanted.id).await;
+    let pull =
+        sources::pull(manager, sources::PullRequest { name, platforms, pinned, tagging, secrets });
     meter.through(pull.meter.clone());
     match pull.done().await {
         Ok(_) => return Ok(()),

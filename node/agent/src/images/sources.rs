@@ -3,6 +3,7 @@
 
 mod pulls;
 mod registries;
+mod secrets;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -16,6 +17,7 @@ use starling_api::text::chain;
 use super::{ImageManager, Outlet, in_store};
 
 pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, Tagging, pull, pull_manifests};
+pub(crate) use self::secrets::PullSecrets;
 
 /// Takes an archive of `docker save` or an OCI layout in. Blocks.
 pub(crate) fn load(
@@ -95,6 +97,23 @@ async fn options(manager: &ImageManager) -> Result<RegistryOptions, ImageError> 
         options.credentials.entry(host).or_insert(credential);
     }
     Ok(options)
+}
+
+/// The options with each credential of these Secrets for a registry, and last those of the node.
+async fn logins(
+    manager: &ImageManager,
+    secrets: PullSecrets,
+    host: &str,
+) -> Result<std::vec::IntoIter<RegistryOptions>, ImageError> {
+    let (own, mut all) = (options(manager).await?, Vec::new());
+    for credential in secrets.credentials(&manager.agent, host).await {
+        let mut login = own.clone();
+        login.credentials.insert(host.to_owned(), credential);
+        login.helpers = Default::default();
+        all.push(login);
+    }
+    all.push(own);
+    Ok(all.into_iter())
 }
 
 /// Pushes an image of this node to a registry.

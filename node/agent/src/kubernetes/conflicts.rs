@@ -101,10 +101,15 @@ pub(super) async fn check_ingress(
     let own = old.and_then(|it| services::routes(it).ok()).unwrap_or_default();
     for rule in services::routes(object)? {
         if !own.iter().any(|it| {
-            (&it.route.host, &it.route.path, it.route.is_exact)
-                == (&rule.route.host, &rule.route.path, rule.route.is_exact)
+            it.is_proxied == rule.is_proxied
+                && (&it.route.host, &it.route.path, it.route.is_exact)
+                    == (&rule.route.host, &rule.route.path, rule.route.is_exact)
         }) {
-            admit(kubernetes, principal, object, vec![Need::route(&rule.route)]).await?;
+            admit(kubernetes, principal, object, vec![Need::route(&rule.route, rule.is_proxied)])
+                .await?;
+            if !rule.is_proxied {
+                continue;
+            }
             let wanted = Networking { routes: vec![rule.route], ..Networking::default() };
             check_entrances(
                 &kubernetes.network,

@@ -1,5 +1,5 @@
 //! The changes that follow from time or from other objects: the pods of StatefulSets, the deadlines
-//! and lifetimes of Jobs, and the deletion of claims.
+//! and lifetimes of Jobs, the deletion of claims, and late bindings to classes and volumes.
 //!
 //! One reachable node does this for each namespace. It works from the state alone, so another can
 //! take over. No running pod depends on it.
@@ -20,7 +20,8 @@ use starling_core::view::JobState;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::read::documents;
-use super::{Kubernetes, stateful};
+use super::write::Write;
+use super::{Kubernetes, Target, WriteMode, classes, stateful};
 use crate::error::{Gone, ServiceError};
 use crate::store::{Changes, Commit, Interest, Reader};
 
@@ -43,6 +44,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 struct Work {
     sets: Vec<Name>,
     claims: Vec<Arc<Document>>,
+    unbound: Vec<(Resource, String)>,
     /// Expired Jobs, and pods whose StatefulSet is gone.
     garbage: Vec<Arc<Document>>,
     expired_runs: Vec<JobId>,
@@ -61,6 +63,7 @@ impl Work {
             reader,
             [
                 Resource::Claim,
+                Resource::Ingress,
                 Resource::StatefulSet,
                 Resource::Pod,
                 Resource::Job,
@@ -71,6 +74,11 @@ impl Work {
             match document.resource() {
                 Some(Resource::Claim) if is_terminating(&document.value) => {
                     work.claims.push(document)
+                }
+                Some(resource @ (Resource::Claim | Resource::Ingress))
+                    if classes::is_unbound(reader, &document) =>
+                {
+                    work.unbound.push((resource, document.name.clone()))
                 }
                 Some(Resource::StatefulSet) => work.sets.push(document.full_name()),
                 Some(Resource::Pod) if is_orphan(reader, &document) => work.garbage.push(document),
@@ -162,7 +170,8 @@ pub(super) async fn run(kubernetes: Kubernetes) -> Result<(), Gone> {
             .filter(|(name, _)| is_ours(name.collection))
             .map(|(name, _)| name.namespace)
             .collect();
-        if changes.has_lagged || !changes.nodes.is_empty() {
+        // Classes and PersistentVolumes have no namespace, and concern all.
+        if changes.has_lagged || changed.contains("") || !changes.nodes.is_empty() {
             let survey = move |Reader { core, documents, .. }: Reader<'_>| {
                 let namespaces = documents
                     .iter()
@@ -233,6 +242,13 @@ async fn perform(kubernetes: &Kubernetes, namespace: &str, mut work: Work) -> Op
     for claim in work.claims {
         let _alone = kubernetes.manifests.lock().await;
         note(kubernetes.free_claim(&own, claim.id()).await.map(|()| false));
+    }
+    for (resource, name) in work.unbound {
+        let (_alone, target) =
+            (kubernetes.manifests.lock().await, Target::new(resource, namespace, &name));
+        let write =
+            Write { kubernetes, principal: &own, target, mode: WriteMode::Edit, manager: None };
+        note(write.amend(|_| ()).await.map(|_| false));
     }
     for set in work.sets {
         note(stateful::advance(kubernetes, set).await);

@@ -25,7 +25,7 @@ use starling_api::types::Complaint;
 use starling_api::volumes::RemoveVolumeQuery;
 
 use super::read::{self, Scope};
-use super::{Kubernetes, Target};
+use super::{DeleteOptions, Kubernetes, Target, classes, orphans};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::owners;
@@ -33,11 +33,8 @@ use crate::objects::keyed::bundle_of;
 use crate::store::{Commit, Reader};
 use crate::usage::{Ignoring, Item, Usage};
 
-/// How long the deletion of a workload's pod waits for its replacement.
-const REPLACED_WITHIN: Duration = Duration::from_secs(120);
-
-/// How long an eviction waits until its pod is known not to be ready.
-const EVICTED_WITHIN: Duration = Duration::from_secs(5);
+/// How long a deletion waits until its pod is listed as terminating.
+const TERMINATING_WITHIN: Duration = Duration::from_secs(5);
 
 /// Kubernetes refuses to delete these namespaces.
 const PERMANENT: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -127,18 +124,15 @@ impl Kubernetes {
         &self,
         principal: &Principal,
         target: Target<'_>,
-        dry_run: bool,
+        options: DeleteOptions,
     ) -> Result<(Value, Vec<String>), ServiceError> {
         let alone = self.manifests.lock().await;
-        let deleted = self.delete_object(principal, target, dry_run).await?;
+        let (mut object, warnings) = self.delete_object(principal, target, options).await?;
         drop(alone);
-        if target.resource == Resource::Pod && !dry_run && !deleted.0["spec"]["nodeName"].is_null()
-        {
-            // Its replacement has the same name, and kubectl would wait forever if that appeared
-            // between two of its requests.
-            self.await_pod(principal, (target, &deleted.0), REPLACED_WITHIN, |_| false).await?;
+        if target.resource == Resource::Pod && !options.is_dry_run {
+            self.await_termination(principal, target, &mut object).await?;
         }
-        Ok(deleted)
+        Ok((object, warnings))
     }
 
     /// Deletes a pod if its disruption budgets allow that.
@@ -149,7 +143,7 @@ impl Kubernetes {
         dry_run: bool,
     ) -> Result<(), ServiceError> {
         let _alone = self.manifests.lock().await;
-        let pod = self.get_kubernetes(principal, target).await?;
+        let mut pod = self.get_kubernetes(principal, target).await?;
         let all = self
             .list_kubernetes(principal, Resource::DisruptionBudget, Some(target.namespace))
             .await?;
@@ -164,12 +158,14 @@ impl Kubernetes {
             );
             return Err(ServiceError::conflict(Complaint::new("disruption_budget", why)));
         }
-        self.delete_object(principal, target, dry_run).await?;
+        self.delete_object(
+            principal,
+            target,
+            DeleteOptions { is_dry_run: dry_run, orphans: false },
+        )
+        .await?;
         // The next eviction must see this one.
-        self.await_pod(principal, (target, &pod), EVICTED_WITHIN, |pod| {
-            dry_run || !status::is_ready(pod)
-        })
-        .await
+        if dry_run { Ok(()) } else { self.await_termination(principal, target, &mut pod).await }
     }
 
     /// The caller holds [`Self::manifests`].
@@ -177,7 +173,7 @@ impl Kubernetes {
         &self,
         principal: &Principal,
         target: Target<'_>,
-        dry_run: bool,
+        options: DeleteOptions,
     ) -> Result<(Value, Vec<String>), ServiceError> {
         let Target { resource, namespace, .. } = target;
         principal.check_namespace(namespace)?;
@@ -195,9 +191,28 @@ impl Kubernetes {
             resource == Resource::Namespace
                 || (document.resource() == Some(resource) && document.name == target.name)
         };
-        let doomed: Vec<_> = snapshot.documents.iter().filter(is_named).cloned().collect();
-        if dry_run {
+        let mut doomed: Vec<_> = snapshot.documents.iter().filter(is_named).cloned().collect();
+        let mut commit = Commit::default();
+        if options.orphans
+            && let Some(warning) =
+                orphans::stage(self, resource, doomed.clone(), &mut commit).await?
+        {
+            if !options.is_dry_run {
+                commit.operations.push(("delete_kubernetes", target.path()));
+                self.agent.commit(principal, commit, Ack::default()).await?;
+            }
+            return Ok((object, vec![warning]));
+        }
+        if options.is_dry_run || (doomed.is_empty() && is_terminating(&object)) {
             return Ok((object, Vec::new()));
+        }
+        // A node that saw the deletion first would collect the dependents.
+        if !commit.is_empty() {
+            self.agent.commit(principal, commit, Ack::Local).await?;
+            let current = move |reader: Reader<'_>| {
+                doomed.iter().filter_map(|old| reader.documents.get(old.id()).cloned()).collect()
+            };
+            doomed = self.agent.store.read(current).await?;
         }
         if resource == Resource::Pod && doomed.is_empty() {
             return self
@@ -269,6 +284,9 @@ impl Kubernetes {
             let claim = reader.documents.get(&uid).filter(|claim| {
                 claim.rivals.iter().chain([&***claim]).all(|version| is_terminating(&version.value))
             })?;
+            if Notes::of(&claim.value).share.is_some() {
+                return Some(classes::check_unmounted(reader, claim).map(|()| claim.clone()));
+            }
             let unused = Usage::of(reader).check_removal(
                 &Item::volume(&claim.namespace, &claim.name),
                 "it",
@@ -326,13 +344,12 @@ impl Kubernetes {
         }
     }
 
-    /// Waits until a pod is gone or meets a condition, but no longer than `limit`.
-    async fn await_pod(
+    /// Waits for a limited time until a pod is terminating or gone, and updates it.
+    async fn await_termination(
         &self,
         principal: &Principal,
-        (target, pod): (Target<'_>, &Value),
-        limit: Duration,
-        is_done: impl Fn(&Value) -> bool,
+        target: Target<'_>,
+        pod: &mut Value,
     ) -> Result<(), ServiceError> {
         let changed = async {
             let (mut pods, mut watch) = self
@@ -343,12 +360,17 @@ impl Kubernetes {
                     Some(target.name),
                 )
                 .await?;
-            while pods.iter().any(|other| meta(other, "uid") == meta(pod, "uid") && !is_done(other))
+            while let Some(now) =
+                pods.into_iter().find(|other| meta(other, "uid") == meta(pod, "uid"))
             {
+                *pod = now;
+                if is_terminating(pod) || pod["spec"]["nodeName"].is_null() {
+                    break;
+                }
                 pods = watch.next().await?.objects;
             }
             Ok(())
         };
-        tokio::time::timeout(limit, changed).await.unwrap_or(Ok(()))
+        tokio::time::timeout(TERMINATING_WITHIN, changed).await.unwrap_or(Ok(()))
     }
 }

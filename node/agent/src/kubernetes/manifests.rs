@@ -5,7 +5,9 @@ use starling_api::deploy::{ApplyReport, JobReport};
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::machinery::managed::Manager;
 use starling_api::frameworks::kubernetes::workloads::translate;
-use starling_api::frameworks::kubernetes::{Resource, admission, meta, stateful};
+use starling_api::frameworks::kubernetes::{
+    Resource, admission, meta, stateful, storage, why_unsupported,
+};
 use starling_core::view::impact::Planned;
 
 use super::{Kubernetes, Target, WriteMode};
@@ -24,9 +26,13 @@ impl Kubernetes {
             (Vec::new(), Manager { name: "starling".to_owned(), subresource: None });
         for object in &objects {
             let unknown = || {
+                let group =
+                    object["apiVersion"].as_str().and_then(|version| version.split('/').next());
                 Bad::Invalid(format!(
-                    "the kind {} of {} is not supported",
-                    object["kind"], object["apiVersion"]
+                    "the kind {} of {} is not supported: {}",
+                    object["kind"],
+                    object["apiVersion"],
+                    why_unsupported(group.unwrap_or_default())
                 ))
             };
             let (resource, name) =
@@ -96,11 +102,15 @@ impl Kubernetes {
             ));
         }
         let mut planned = Planned::default();
+        let stored = self.cluster_objects(Resource::StorageClass).await?;
+        let own = objects
+            .iter()
+            .filter(|(resource, _)| *resource == Resource::StorageClass)
+            .map(|(_, class)| class);
+        let classes = Vec::from_iter(own.chain(stored.iter().map(|class| &class.value)));
         for (resource, object) in &objects {
             let namespace = meta(object, "namespace");
-            if *resource == Resource::Claim
-                && matches!(admission::claim_replication(&object["spec"]), Ok(Some(_)))
-            {
+            if *resource == Resource::Claim && storage::would_replicate(object, &classes) {
                 planned.replicated.insert(format!("{namespace}/{}", meta(object, "name")));
             } else if resource.is_workload() {
                 let stored = self.dependencies(namespace).await?;

@@ -39,10 +39,24 @@ impl Scope {
         Ok(Self::List(namespace.map(str::to_owned).or_else(|| principal.namespace.clone())))
     }
 
+    pub(super) fn covers(&self, resource: Resource, name: &Name) -> bool {
+        match self {
+            Self::Named(names) => names.contains(name),
+            Self::List(namespace) => {
+                namespace.as_ref().is_none_or(|only| *only == name.namespace)
+                    && sources(resource)
+                        .any(|source| name.collection == Collection::Kubernetes(source))
+            }
+        }
+    }
+
     /// An object, and those that it may derive from. A child is named `PARENT[-KIND]-SUFFIX`.
     pub(super) fn of(target: Target<'_>) -> Self {
         if !is_by_document(target.resource) {
-            return Self::List(Some(target.namespace.to_owned()));
+            return Self::List(
+                (target.resource != Resource::PersistentVolume)
+                    .then(|| target.namespace.to_owned()),
+            );
         }
         let name =
             |source: Resource| {
@@ -72,6 +86,7 @@ pub(super) fn is_by_document(resource: Resource) -> bool {
             | Resource::ServiceAccount
             | Resource::ClusterRole
             | Resource::StorageClass
+            | Resource::PersistentVolume
             | Resource::StatefulSet
             | Resource::DisruptionBudget
             | Resource::Endpoints
@@ -84,6 +99,7 @@ pub(super) fn is_by_document(resource: Resource) -> bool {
 pub(super) fn sources(resource: Resource) -> impl Iterator<Item = Resource> {
     Resource::ALL.into_iter().filter(move |source| match resource {
         Resource::Namespace => true,
+        Resource::PersistentVolume => [resource, Resource::Claim].contains(source),
         Resource::Pod => source.is_workload(),
         Resource::Event => source.is_workload() || *source == resource,
         Resource::DisruptionBudget => {
@@ -192,6 +208,16 @@ impl Kubernetes {
                     | Resource::EndpointSlice
             ) {
                 snapshot.nodes = reader.core.node_views(reader.now.moment);
+            }
+            if matches!(resource, Resource::Pod | Resource::StatefulSet) {
+                let deleted = reader
+                    .deleted
+                    .iter()
+                    .filter(|(_, owner)| scope.covers(resource, &owner.full_name()));
+                snapshot.deleted = deleted
+                    .filter_map(|(job, owner)| Some((owner.clone(), reader.terminating(job)?)))
+                    .collect();
+                snapshot.deleted.sort_by_key(|(_, job)| job.view.submitted);
             }
             if let Scope::List(namespace) = scope {
                 snapshot.namespace = namespace;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use gossip_core::container::Pull;
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
-use gossip_core::spec::{JobSpec, UID_LABEL};
+use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::frameworks::document::{Collection, Name};
@@ -16,11 +16,11 @@ use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::notes::{Author, Notes};
 use starling_api::frameworks::kubernetes::stateful::{self, Action, Members, REVISION_ID_LABEL};
 use starling_api::frameworks::kubernetes::workloads::translate;
-use starling_api::frameworks::kubernetes::{Resource, is_terminating, meta, status};
+use starling_api::frameworks::kubernetes::{Resource, is_terminating, items, meta, status};
 
 use super::read::Scope;
 use super::write::Write;
-use super::{Kubernetes, Target, WriteMode};
+use super::{DeleteOptions, Kubernetes, Target, WriteMode};
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{ErrorKind, ServiceError};
@@ -164,30 +164,19 @@ pub(super) async fn home_of_claim(agent: &Agent, name: &str) -> Result<NodeId, S
     Ok(agent.store.read(choose).await?)
 }
 
-/// The ordinals whose deleted pods have not ended. Those on lost nodes do not count.
-fn stopping(Reader { core, .. }: Reader<'_>, set: &Name) -> BTreeSet<u64> {
-    let state = core.state();
-    let claims = state.all_claims().filter(|(node, claim)| {
-        !core.is_claim_lost(node, claim)
-            && state.job(&claim.slot.job).is_some_and(|intent| intent.removed)
-    });
-    let specs = claims.filter_map(|(_, claim)| state.spec(&claim.generation.spec));
-    specs
-        .filter(|spec| spec.namespace == set.namespace && spec.labels.contains_key(UID_LABEL))
-        .filter_map(|spec| spec.name.strip_prefix(&set.name)?.strip_prefix('-')?.parse().ok())
-        .collect()
-}
-
 /// Takes the next step. Returns whether one may become due without a change of a document.
 pub(super) async fn advance(kubernetes: &Kubernetes, name: Name) -> Result<bool, ServiceError> {
     let (_alone, own) = (kubernetes.manifests.lock().await, kubernetes.agent.own_principal());
     let target = Target::new(Resource::StatefulSet, &name.namespace, &name.name);
     let snapshot = kubernetes.snapshot(&own, target.resource, Scope::of(target)).await?;
-    let Some(set) = target.document(&snapshot).map(|document| &document.value) else {
+    let Some(set) = target
+        .document(&snapshot)
+        .map(|document| &document.value)
+        .filter(|set| !Notes::is_orphaned(set))
+    else {
         return Ok(false);
     };
-    let (pods, wanted) = (snapshot.list(Resource::Pod), name.clone());
-    let stopping = kubernetes.agent.store.read(move |reader| stopping(reader, &wanted)).await?;
+    let pods = snapshot.list(Resource::Pod);
     let members = Members::of(set, &pods, snapshot.now);
     let principal = &match Notes::of(set).author {
         Author::Admin => own,
@@ -197,26 +186,38 @@ pub(super) async fn advance(kubernetes: &Kubernetes, name: Name) -> Result<bool,
     };
     let (write, mut result) =
         (Write { kubernetes, principal, target, mode: WriteMode::Edit, manager: None }, Ok(()));
-    for action in members.plan(&stopping) {
+    for action in members.plan() {
         result = result.and(perform(write, set, action).await);
     }
     let failure = result.err().map(ServiceError::one_line);
     report(kubernetes, set, failure.as_deref()).await?;
-    failure.map_or(Ok(members.is_maturing() || !stopping.is_empty()), |why| {
-        Err(Bad::Invalid(why).into())
-    })
+    failure.map_or(Ok(members.is_maturing()), |why| Err(Bad::Invalid(why).into()))
 }
 
 async fn perform(write: Write<'_>, set: &Value, action: Action) -> Result<(), ServiceError> {
     let Write { kubernetes, principal, target: Target { namespace, .. }, .. } = write;
     match action {
+        Action::Adopt { name, owner } => {
+            let target = Target::new(Resource::Pod, namespace, &name);
+            Write { target, ..write }
+                .amend(|pod| {
+                    let owners = &mut pod["metadata"]["ownerReferences"];
+                    *owners = items(owners).cloned().chain([owner]).collect();
+                })
+                .await
+                .map(drop)
+        }
         Action::Delete { name, is_update } => {
             // A pod that works is not given up for one that would be refused.
             if is_update {
                 check_template(write, set).await?;
             }
             kubernetes
-                .delete_object(principal, Target::new(Resource::Pod, namespace, &name), false)
+                .delete_object(
+                    principal,
+                    Target::new(Resource::Pod, namespace, &name),
+                    DeleteOptions::default(),
+                )
                 .await
                 .map(drop)
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
-use starling_api::frameworks::document::{Collection, Name};
+use starling_api::frameworks::document::Name;
 use starling_api::frameworks::inventory::Workload;
 use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{Resource, meta};
@@ -12,7 +12,7 @@ use starling_core::view::JobState;
 use tokio::time::{Instant, timeout_at};
 
 use super::Kubernetes;
-use super::read::{Scope, is_by_document, sources};
+use super::read::{Scope, is_by_document};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::store::pulse::Pace;
@@ -87,7 +87,7 @@ impl ObjectWatch {
                 .documents
                 .into_iter()
                 .map(|(name, _)| name)
-                .filter(|name| self.covers(name))
+                .filter(|name| self.whole.covers(self.resource, name))
                 .collect();
             if self.pending_due <= Instant::now() {
                 self.pending_due = Instant::now() + PENDING_INTERVAL;
@@ -99,17 +99,6 @@ impl ObjectWatch {
             }
             if !names.is_empty() {
                 return self.read(is_by_document(self.resource).then_some(names)).await;
-            }
-        }
-    }
-
-    fn covers(&self, name: &Name) -> bool {
-        match &self.whole {
-            Scope::Named(names) => names.contains(name),
-            Scope::List(namespace) => {
-                namespace.as_ref().is_none_or(|only| *only == name.namespace)
-                    && sources(self.resource)
-                        .any(|source| name.collection == Collection::Kubernetes(source))
             }
         }
     }
@@ -139,21 +128,26 @@ impl ObjectWatch {
             self.pending = maturing.map(|set| set.full_name()).collect();
             return Ok(Delta { replaced, objects: self.list(None, &snapshot).await? });
         }
-        let (documents, mut objects) = (std::mem::take(&mut snapshot.documents), Vec::new());
-        for same in documents.chunk_by(|a, b| a.full_name() == b.full_name()) {
-            let name = same[0].full_name();
+        let (mut by_name, mut objects) = (BTreeMap::<_, (Vec<_>, Vec<_>)>::new(), Vec::new());
+        for document in snapshot.documents.drain(..) {
+            by_name.entry(document.full_name()).or_default().0.push(document);
+        }
+        for deleted in snapshot.deleted.drain(..) {
+            by_name.entry(deleted.0.full_name()).or_default().1.push(deleted);
+        }
+        for (name, (same, deleted)) in by_name {
             let is_pending =
                 |job: &Workload| job.view.state == JobState::Pending || job.view.updating.is_some();
-            if snapshot
-                .workloads
-                .get(same[0].id())
+            if same
+                .first()
+                .and_then(|document| snapshot.workloads.get(document.id()))
                 .is_some_and(|jobs| jobs.is_empty() || jobs.iter().any(is_pending))
             {
                 self.pending.insert(name.clone());
             } else {
                 self.pending.remove(&name);
             }
-            snapshot.documents = same.to_vec();
+            (snapshot.documents, snapshot.deleted) = (same, deleted);
             objects.extend(self.list(Some(name), &snapshot).await?);
         }
         Ok(Delta { replaced, objects })

@@ -1,6 +1,7 @@
 //! Adds to a commit what makes the job of a workload match its object.
 
-use gossip_core::fact::RETENTION;
+use gossip_core::container::{MountSpec, Share};
+use gossip_core::fact::{CLASSES, RETENTION};
 use gossip_core::id::JobId;
 use gossip_core::spec::{JobKind, JobSpec, Program};
 use serde_json::Value;
@@ -9,10 +10,10 @@ use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory;
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::admission::with_defaults;
-use starling_api::frameworks::kubernetes::pod::released;
+use starling_api::frameworks::kubernetes::pod::{PULL_SECRETS_LABEL, released};
 use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, Translated, translate};
 use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta, stateful};
-use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
+use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 use starling_api::types::Change;
 use starling_core::view::JobState;
 
@@ -65,6 +66,7 @@ fn next_spec(
     workload: Workload<'_>,
     current: &JobSpec,
     (refresh, is_upgraded): (Refresh, bool),
+    notices: &mut Vec<String>,
 ) -> Result<(JobSpec, bool), ServiceError> {
     let Workload { resource, object, stored, dependencies, .. } = workload;
     let mut new = translate(resource, &with_defaults(resource, object), dependencies)?;
@@ -101,8 +103,12 @@ fn next_spec(
             _ => {}
         }
     }
+    notices.extend(old.is_none().then(|| REPLACED_WHOLE.to_owned()));
     let mut spec =
-        old.map_or_else(|| new.spec.clone(), |old| rebase(&old.spec, &new.spec, current));
+        old.map_or_else(|| Ok(new.spec.clone()), |old| rebase(&old.spec, &new.spec, current))?;
+    if new.missing.is_none() {
+        follow_dependencies(&mut spec, &new.spec);
+    }
     spec.update.anew =
         current.update.anew.wrapping_add(u32::from(is_restart && spec.kind == JobKind::Service));
     if is_restart {
@@ -134,7 +140,44 @@ fn next_spec(
     Ok((spec, false))
 }
 
+/// Takes over what both translations have from other objects, which may have changed since the job
+/// was made: the account's pull secrets, and whether a claim is a share.
+fn follow_dependencies(spec: &mut JobSpec, new: &JobSpec) {
+    spec.labels.remove(PULL_SECRETS_LABEL);
+    spec.labels.extend(
+        new.labels
+            .get(PULL_SECRETS_LABEL)
+            .map(|names| (PULL_SECRETS_LABEL.to_owned(), names.clone())),
+    );
+    for (task, new) in spec.tasks_mut().zip(new.groups.iter().flat_map(|group| &group.tasks)) {
+        let Program::Container(container) = &mut task.run else { continue };
+        for mount in &mut container.mounts {
+            let wanted = new.mounts().iter().find(|other| {
+                other.target() == mount.target() && share_of(other) != share_of(mount)
+            });
+            if let Some(wanted) = wanted {
+                mount.clone_from(wanted);
+            }
+        }
+    }
+}
+
+pub(super) fn share_of(mount: &MountSpec) -> Option<&Share> {
+    if let MountSpec::Share { share, .. } = mount { Some(share) } else { None }
+}
+
 impl Kubernetes {
+    /// Refuses what an older member would misread.
+    pub(super) async fn require_upgrade(&self, what: &str) -> Result<(), ServiceError> {
+        if self.agent.store.look(|core, _| core.state().level() < CLASSES).await? {
+            return Err(Bad::Invalid(format!(
+                "{what} needs a newer version than some nodes run; upgrade all nodes first"
+            ))
+            .into());
+        }
+        Ok(())
+    }
+
     /// Whether no member is a released agent.
     pub(super) async fn is_upgraded(&self) -> Result<bool, ServiceError> {
         Ok(self.agent.store.look(|core, _| core.state().level() >= RETENTION).await?)
@@ -190,6 +233,7 @@ impl Kubernetes {
                 if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
                 is_upgraded,
             ),
+            &mut commit.notices,
         )?;
         if is_stopped && waits {
             return Ok(true);

@@ -21,7 +21,7 @@ use starling_api::frameworks::kubernetes::notes::{Author, Notes};
 use starling_api::frameworks::kubernetes::status::{Snapshot, VERSION_UNIT};
 use starling_api::frameworks::kubernetes::workloads::{job_name, translate};
 use starling_api::frameworks::kubernetes::{
-    Resource, applied, budgets, is_terminating, meta, secrets, value_kind, values_of,
+    Resource, applied, budgets, is_terminating, meta, secrets, storage, value_kind, values_of,
 };
 use starling_api::objects::check_size;
 use starling_api::types::Complaint;
@@ -29,7 +29,7 @@ use starling_api::{Ack, volumes};
 
 use super::read::{DEPENDENCIES, Scope};
 use super::workloads::{Refresh, Workload};
-use super::{Kubernetes, Target, WriteMode, Written, accounts, conflicts, stateful};
+use super::{Kubernetes, Target, WriteMode, Written, accounts, classes, conflicts, stateful};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::host::clock::wall_now;
@@ -79,6 +79,26 @@ impl<'a> Write<'a> {
         Box::pin(self.apply(change))
     }
 
+    /// Writes an existing object again.
+    pub(super) fn amend(
+        self,
+        edit: impl FnOnce(&mut Value) + Send + 'a,
+    ) -> BoxFuture<'a, Result<Written, ServiceError>> {
+        self.run(Box::new(move |old| {
+            let mut object = old.ok_or_else(|| self.target.not_found())?.clone();
+            edit(&mut object);
+            Ok(object)
+        }))
+    }
+
+    pub(super) fn author(self) -> Author {
+        match (self.principal.role, &self.principal.namespace) {
+            (_, Some(_)) => Author::Confined,
+            (Role::Admin, None) => Author::Admin,
+            _ => Author::Deployer,
+        }
+    }
+
     async fn apply(self, change: Change<'a>) -> Result<Written, ServiceError> {
         let Self {
             kubernetes, principal, target: target @ Target { resource, namespace, .. }, ..
@@ -90,10 +110,12 @@ impl<'a> Write<'a> {
         principal.check_namespace(namespace)?;
         let mut snapshot = kubernetes.snapshot(principal, resource, Scope::of(target)).await?;
         let present = self.present(&snapshot).await?;
-        let old = present.as_ref().map(|present| &present.seen);
+        let listed = present.as_ref().filter(|present| !Notes::is_orphaned(&present.stored.value));
+        let old = listed.map(|present| &present.seen);
         let mut sent = change(old)?;
+        classes::complete(self, &mut sent, listed.map(|present| &present.stored.value)).await?;
         let version = meta(&sent, "resourceVersion").parse::<u64>().ok();
-        if let Some(Present { stored, .. }) = &present
+        if let Some(Present { stored, .. }) = listed
             && (version.is_some_and(|seen| seen / VERSION_UNIT != stored.version.counter)
                 || (version.is_some() && !["", stored.id()].contains(&meta(&sent, "uid"))))
         {
@@ -116,18 +138,40 @@ impl<'a> Write<'a> {
             (wall_now(), rand::random()),
         )?;
         self.check(&mut object, &sent, old).await?;
-        let done = present.as_ref().map_or(Done::Started, |present| {
-            if present.admitted == object { Done::Unchanged } else { Done::Updated }
-        });
+        if let Some(present) = &present {
+            // The job of an orphaned workload belongs to that uid.
+            object["metadata"]["uid"] = present.stored.id().into();
+        }
         let name = meta(&object, "name").to_owned();
         let write = Write { target: Target { name: &name, ..target }, ..self };
+        let mut notes = write.notes(&object, present.as_ref()).await?;
+        match resource {
+            Resource::Claim => {
+                warnings.extend(classes::bind_claim(write, &mut object, old, &mut notes).await?)
+            }
+            Resource::Ingress => {
+                warnings.extend(classes::bind_ingress(kubernetes, &object, &mut notes).await?)
+            }
+            _ => {}
+        }
+        let done = listed.map_or(Done::Started, |present| {
+            let before = Notes::of(&present.stored.value);
+            let is_rebound =
+                before.share != notes.share || before.foreign_class != notes.foreign_class;
+            if present.admitted == object && !is_rebound { Done::Unchanged } else { Done::Updated }
+        });
         let mut document = object.clone();
-        let notes = write.notes(&object, present.as_ref()).await?;
         notes.store(&mut document);
-        if notes.keeps_volume && present.is_none() {
-            warnings
-                .push(format!("the claim uses the existing volume {name}, which will outlive it"));
-        } else if is_terminating(&object) {
+        if resource == Resource::Ingress {
+            conflicts::check_ingress(
+                kubernetes,
+                principal,
+                &document,
+                listed.map(|present| &present.stored.value),
+            )
+            .await?;
+        }
+        if is_terminating(&object) {
             warnings.push(format!("{name} is being deleted; create it again once it is gone"));
         }
         if resource == Resource::Secret {
@@ -147,7 +191,8 @@ impl<'a> Write<'a> {
             warnings.extend(job.missing.map(|what| format!("it waits to start: {what}")));
         }
         if self.mode != WriteMode::DryRun {
-            warnings.extend(write.store((&object, document), present, done, &snapshot).await?);
+            warnings.extend(write.store((&object, &mut document), present, done, &snapshot).await?);
+            warnings.extend(classes::update_related(write, &document).await?);
             object = kubernetes.get_kubernetes(principal, write.target).await.unwrap_or(object);
         }
         Ok(Written { object, done, warnings })
@@ -157,8 +202,15 @@ impl<'a> Write<'a> {
         let Target { resource, name, .. } = self.target;
         let Some(stored) = self.target.document(snapshot).cloned() else {
             if matches!(resource, Resource::Pod | Resource::Job)
-                && snapshot.list(resource).iter().any(|derived| self.target.is(derived))
+                && let Some(derived) =
+                    snapshot.list(resource).iter().find(|derived| self.target.is(derived))
             {
+                if is_terminating(derived) {
+                    let why = format!(
+                        "pods {name:?} already exists and is being deleted; wait until it is gone"
+                    );
+                    return Err(ServiceError::conflict(Complaint::new("already_exists", why)));
+                }
                 return Err(Bad::Invalid(format!(
                     "{name} belongs to another object; change that one"
                 ))
@@ -176,6 +228,8 @@ impl<'a> Write<'a> {
         if resource == Resource::Pod {
             (seen["spec"], seen["metadata"]["annotations"]) =
                 (admitted["spec"].clone(), admitted["metadata"]["annotations"].clone());
+            // It may be stopping only to move to another node.
+            seen["metadata"]["deletionTimestamp"] = Value::Null;
             seen = starling_api::frameworks::json::without_nulls(&seen);
         }
         Ok(Some(Present { stored, seen, admitted }))
@@ -190,7 +244,18 @@ impl<'a> Write<'a> {
     ) -> Result<(), ServiceError> {
         let Self { kubernetes, principal, .. } = self;
         match self.target.resource {
-            Resource::ConfigMap | Resource::Secret => {
+            Resource::PersistentVolume => {
+                principal.authorize(Role::Admin, "write persistentvolumes")?;
+                kubernetes.require_upgrade("kind: PersistentVolume").await
+            }
+            Resource::IngressClass => kubernetes.require_upgrade("kind: IngressClass").await,
+            Resource::Service if object["spec"]["type"] == "ExternalName" => {
+                kubernetes.require_upgrade("spec.type: ExternalName").await
+            }
+            Resource::Secret if secrets::needs_parts(object)? => {
+                kubernetes.require_upgrade("data: a Secret of this size").await
+            }
+            Resource::ConfigMap => {
                 let mut values = secrets::contents(object)
                     .into_iter()
                     .filter_map(|(_, value)| value)
@@ -200,7 +265,7 @@ impl<'a> Write<'a> {
             Resource::Service => {
                 conflicts::check_service(kubernetes, principal, object, [Some(sent), old]).await
             }
-            Resource::Ingress => conflicts::check_ingress(kubernetes, principal, object, old).await,
+
             Resource::Claim => {
                 volumes::parse_name(meta(object, "name")).map(drop).map_err(ServiceError::invalid)
             }
@@ -220,14 +285,7 @@ impl<'a> Write<'a> {
         if let Some(present) = present {
             notes.note_rolled_out(&present.seen);
             notes.record(&present.admitted, object, wall_now());
-        } else if resource == Resource::Claim {
-            let volume = self
-                .kubernetes
-                .volumes
-                .find_volume(&(namespace.to_owned(), name.to_owned()))
-                .await?;
-            notes.keeps_volume =
-                volume.is_some_and(|volume| volume.copies.iter().any(|copy| copy.is_needed()));
+            notes.is_orphaned = false;
         } else if resource.is_workload() {
             let (namespace, wanted) = (namespace.to_owned(), job_name(object));
             let is_taken = move |reader: Reader<'_>| {
@@ -250,11 +308,7 @@ impl<'a> Write<'a> {
             present.is_none_or(|present| present.admitted.pointer(path) != object.pointer(path))
         };
         if resource == Resource::StatefulSet && differs("/spec") {
-            let author = match (self.principal.role, &self.principal.namespace) {
-                (_, Some(_)) => Author::Confined,
-                (Role::Admin, None) => Author::Admin,
-                _ => Author::Deployer,
-            };
+            let author = self.author();
             notes.author =
                 if differs("/spec/template") { author } else { author.min(notes.author) };
         }
@@ -264,7 +318,7 @@ impl<'a> Write<'a> {
     /// `document` is the stored form of `object`. Returns warnings.
     async fn store(
         self,
-        (object, mut document): (&Value, Value),
+        (object, document): (&Value, &mut Value),
         present: Option<Present>,
         done: Done,
         snapshot: &Snapshot,
@@ -274,7 +328,7 @@ impl<'a> Write<'a> {
             (&kubernetes.agent, present.as_ref().map(|present| &present.stored), Commit::default());
         if resource == Resource::Claim
             && !is_terminating(object)
-            && let Some(replication) = admission::claim_replication(&object["spec"])?
+            && let Some(replication) = storage::replication(object, &Notes::of(document))?
         {
             let home = stateful::home_of_claim(agent, name).await?;
             kubernetes
@@ -285,12 +339,17 @@ impl<'a> Write<'a> {
         let is_changed =
             done != Done::Unchanged || stored.is_some_and(|stored| stored.has_conflict);
         if let Some(kind) = value_kind(resource) {
-            kubernetes.stage_values((object, stored), kind, is_changed, &mut commit).await?;
+            kubernetes
+                .stage_values((object, stored), document, kind, is_changed, &mut commit)
+                .await?;
         }
         if matches!(resource, Resource::DisruptionBudget | Resource::StatefulSet) && is_changed {
             stage_budget(kubernetes, object, &mut commit).await?;
         }
         let is_relabelled = done == Done::Updated
+            && !stored.is_some_and(|stored| {
+                resource == Resource::Claim && storage::awaits_volume(&stored.value)
+            })
             && !values_of(namespace, object).any(|value| commit.writes(&value))
             && present.as_ref().is_some_and(|present| {
                 ["spec", "data", "binaryData"]
@@ -305,20 +364,20 @@ impl<'a> Write<'a> {
             };
             let workload = Workload {
                 resource,
-                object: &document,
+                object: document,
                 stored,
                 job: snapshot.job_of(object),
                 dependencies: &snapshot.in_namespace(namespace),
             };
             let waits =
                 kubernetes.stage_workload(principal, workload, refresh, &mut commit).await?;
-            applied::set_waiting(&mut document, waits);
+            applied::set_waiting(document, waits);
             if waits
                 && (principal.namespace.is_some()
                     || (is_relabelled
                         && stored.is_some_and(|stored| applied::is_confined(&stored.value))))
             {
-                applied::confine(&mut document);
+                applied::confine(document);
             }
         }
         let key = match stored {
@@ -333,9 +392,9 @@ impl<'a> Write<'a> {
             .into(),
         };
         match stored {
-            None => commit.create(ObjectName::clone(&key), &document)?,
+            None => commit.create(ObjectName::clone(&key), document)?,
             Some(stored) if is_changed || !commit.is_empty() => {
-                commit.replace(stored, Some(&document))?
+                commit.replace(stored, Some(document))?
             }
             Some(_) => {}
         }
@@ -343,7 +402,7 @@ impl<'a> Write<'a> {
             && resource != Resource::ServiceAccount
             && !is_relabelled
         {
-            kubernetes.stage_users(principal, &document, &mut commit).await?;
+            kubernetes.stage_users(principal, document, &mut commit).await?;
         }
         let warnings = std::mem::take(&mut commit.notices);
         commit.operations.push(("write_kubernetes", self.target.path()));

@@ -137,12 +137,7 @@ impl Problems {
         let (agent, flaws) = (self.agent.clone(), self.flaws.all());
         let read = move |reader: Reader<'_>| {
             let host = host::State::of(reader.core, &agent.facts);
-            (
-                reader.now,
-                host,
-                cluster::conditions(reader, flaws),
-                certificates::in_use(reader.core),
-            )
+            (reader.now, host, cluster::conditions(reader, flaws), certificates::in_use(reader))
         };
         let (now, host, mut cluster, certificates) = self.agent.store.read(read).await?;
         cluster.extend(observer.expiries.conditions(certificates, &self.agent.facts.key));

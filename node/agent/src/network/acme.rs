@@ -13,7 +13,7 @@ use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::OverlaySettings;
 use gossip_core::rendezvous;
-use gossip_core::spec::JobSpec;
+
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use instant_acme::{
@@ -21,8 +21,9 @@ use instant_acme::{
     NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use serde::{Deserialize, Serialize};
+use starling_api::frameworks::document::{Collection, Content};
+use starling_api::frameworks::kubernetes::Resource;
 use starling_api::text::chain;
-use starling_core::Core;
 use starling_core::problems::{Code, Condition};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +34,7 @@ use crate::host::clock::wall_now;
 use crate::host::tls::{self, Validity};
 use crate::objects::StoredValue;
 use crate::objects::write::store_managed;
+use crate::store::Reader;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// How long each member waits for the one ranked before it.
@@ -99,23 +101,39 @@ struct Attempts {
     failure: Option<String>,
 }
 
-/// The routes of all services and running containers.
-pub(super) fn routes(core: &Core) -> impl Iterator<Item = (&JobSpec, &Route)> {
+/// The routes of all services, running containers and Ingresses, with their namespaces.
+pub(super) fn routes(
+    Reader { core, documents, .. }: Reader<'_>,
+) -> impl Iterator<Item = (&str, Route)> {
+    let ingresses =
+        documents.list(Collection::Kubernetes(Resource::Ingress), None).flat_map(move |ingress| {
+            let rules =
+                if let Content::Routes { rules, .. } = &ingress.content { &rules[..] } else { &[] };
+            super::selectors::proxied(core, &ingress.namespace, rules)
+                .map(|rule| (ingress.namespace.as_str(), rule.route))
+        });
     let state = core.state();
     let batches = state
         .all_claims()
         .filter(|(_, claim)| claim.address.is_some())
         .filter_map(|(_, claim)| state.spec(&claim.generation.spec));
-    state.services().map(|(_, spec)| spec).chain(batches).flat_map(|spec| {
-        let routes = container(spec).into_iter().flat_map(|own| &own.networking.routes);
-        routes.map(move |route| (spec, route))
-    })
+    state
+        .services()
+        .map(|(_, spec)| spec)
+        .chain(batches)
+        .flat_map(|spec| {
+            let routes = container(spec).into_iter().flat_map(|own| &own.networking.routes);
+            routes.map(move |route| (spec.namespace.as_str(), route.clone()))
+        })
+        .chain(ingresses)
 }
 
 /// Each host name with this node's rank for it and its stored certificate.
-fn hosts(core: &Core) -> BTreeMap<String, (usize, Option<StoredValue>)> {
+fn hosts(
+    reader @ Reader { core, .. }: Reader<'_>,
+) -> BTreeMap<String, (usize, Option<StoredValue>)> {
     let mut all = BTreeMap::new();
-    for (_, route) in routes(core) {
+    for (_, route) in routes(reader) {
         if route.tls == Some(Tls::Acme) && !all.contains_key(&route.host) {
             let able = core.role_candidates(|card| card.overlay.is_some());
             // One ranking for all names, so that one node creates the account.
@@ -135,11 +153,11 @@ pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
         (manager.agent.store.changes(), BTreeMap::<String, Attempts>::new());
     let mut settings_before = None;
     while manager.hub.obstacle.is_none() {
-        let look = |core: &Core, _| {
-            let hosts = (!core.state().is_drill()).then(|| hosts(core));
+        let look = |reader @ Reader { core, .. }: Reader<'_>| {
+            let hosts = (!core.state().is_drill()).then(|| hosts(reader));
             (core.state().overlay_settings(), hosts.unwrap_or_default())
         };
-        let (settings, mut hosts) = manager.agent.store.look(look).await?;
+        let (settings, mut hosts) = manager.agent.store.read(look).await?;
         let is_idle = hosts.is_empty();
         hosts.retain(|_, (_, stored)| {
             stored.as_ref().is_none_or(|it| is_due(&manager, it, &settings))

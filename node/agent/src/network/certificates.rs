@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use gossip_core::object::{Body, Kind};
 use gossip_core::sign::Key;
-use starling_core::Core;
+
 use starling_core::problems::{Code, Condition};
 
 use super::acme;
@@ -13,14 +13,15 @@ use super::directory::stored;
 use crate::host::clock::wall_now;
 use crate::host::tls::Validity;
 use crate::objects::StoredValue;
+use crate::store::Reader;
 
 /// The stored certificate of each host, with the namespace of its route.
 pub(crate) type Stored = BTreeMap<String, (String, StoredValue)>;
 
-pub(crate) fn in_use(core: &Core) -> Stored {
-    let all = acme::routes(core).filter_map(|(spec, route)| {
-        let value = stored(core, &acme::certificate_of(route, &spec.namespace)?)?;
-        Some((route.host.clone(), (spec.namespace.clone(), value)))
+pub(crate) fn in_use(reader: Reader<'_>) -> Stored {
+    let all = acme::routes(reader).filter_map(|(namespace, route)| {
+        let value = stored(reader.core, &acme::certificate_of(&route, namespace)?)?;
+        Some((route.host, (namespace.to_owned(), value)))
     });
     all.collect()
 }

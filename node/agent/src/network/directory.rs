@@ -235,7 +235,10 @@ pub(super) fn replicas(
             let links = attached.iter().flat_map(|it| &it.links);
             let is_pod = spec.labels.contains_key(UID_LABEL);
             let is_live = || state.job(&claim.slot.job).is_some_and(|job| job.is_live());
-            let is_terminating = is_pod && (claim.state == ClaimState::Stopping || !is_live());
+            let is_terminating = is_pod
+                && (claim.state == ClaimState::Stopping
+                    || !is_live()
+                    || claim.terminating_since().is_some());
             Some(Replica {
                 is_local: *node == me,
                 pod_version: is_pod.then_some(claim.generation.spec),

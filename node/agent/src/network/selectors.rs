@@ -1,11 +1,13 @@
 //! The directory's entries for Kubernetes Services, with the routes of their Ingresses. Pure.
 
-use gossip_core::container::{IngressPort, Networking, Route};
+use gossip_core::container::{IngressPort, Networking, Route, Tls};
 use gossip_core::overlay::{Ipv4Net, OverlaySettings};
 use runtime::net::overlay::{Readiness, Selection, ServicePort};
 use starling_api::frameworks::document::{Collection, Content};
 use starling_api::frameworks::kubernetes::{Resource, services};
+use starling_core::Core;
 
+use super::acme::certificate_of;
 use super::directory::{Entry, Replica, Taken, networks};
 use super::plan::protocol;
 use super::pods::Pod;
@@ -52,7 +54,7 @@ pub(super) fn entries(
         let rules = ingresses
             .iter()
             .filter(|(ingress, ..)| ingress.namespace == namespace)
-            .flat_map(|(.., rules)| rules.iter().cloned());
+            .flat_map(|(.., rules)| proxied(core, namespace, rules));
         let route = |rule: services::Rule| {
             let port = ports.iter().find(|it| {
                 if rule.port_name.is_some() {
@@ -86,10 +88,31 @@ pub(super) fn entries(
             target: port.target,
         };
         let ports = ports.iter().map(planned).collect();
-        entry.selection = Some(Selection { is_headless: service.is_headless, ports });
+        entry.selection = Some(Selection {
+            is_headless: service.is_headless,
+            ports,
+            external_name: service.external_name.clone(),
+        });
         found.push(entry);
     }
     found
+}
+
+/// The rules of an Ingress that the built-in proxy serves, with the certificates that it uses.
+pub(super) fn proxied(
+    core: &Core,
+    namespace: &str,
+    rules: &[services::Rule],
+) -> impl Iterator<Item = services::Rule> {
+    rules.iter().filter(|rule| rule.is_proxied).cloned().map(move |mut rule| {
+        if rule.has_issuer
+            && certificate_of(&rule.route, namespace)
+                .is_some_and(|secret| core.state().version_of(&secret).is_none())
+        {
+            rule.route.tls = Some(Tls::Acme);
+        }
+        rule
+    })
 }
 
 /// A pod as a replica of the Service `name`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gossip_core::codec;
+use gossip_core::id::ContentHash;
 use gossip_core::object::{Blob, Kind, ObjectName};
 use gossip_core::sign::Key;
 use serde_json::Value;
@@ -23,6 +24,12 @@ pub(crate) fn bundle_of(secret: &Value) -> ObjectName {
         meta(secret, "namespace"),
         &format!("kubernetes/secrets/{}", meta(secret, "name")),
     )
+}
+
+/// The parts of a large bundle. They begin with its hash, because they are replicated one by one.
+pub(crate) fn split(bundle: &[u8]) -> Vec<Vec<u8>> {
+    let all = [ContentHash::of(bundle).as_bytes(), bundle].concat();
+    all.chunks(all.len().div_ceil(secrets::PARTS)).map(<[u8]>::to_vec).collect()
 }
 
 /// One version of a ConfigMap or Secret, not yet decrypted.
@@ -45,7 +52,8 @@ impl KeyedValues {
             })?;
             Some(StoredValue::of_head(core, bundle, head))
         });
-        let single = secrets::contents(&document.value).into_iter().filter_map(|(key, _)| {
+        let keys = secrets::contents(&document.value).into_iter().map(|(key, _)| key);
+        let single = keys.chain(secrets::part_keys(&document.value)).filter_map(|key| {
             let name = ObjectName::new(
                 Kind::Secret,
                 &document.namespace,
@@ -62,6 +70,14 @@ impl KeyedValues {
             self.bundle.as_ref().and_then(|bundle| bundle.plaintext(Kind::Retained, node))
         {
             return codec::from_cbor(&bytes).ok();
+        }
+        let parts = secrets::part_keys(&self.document.value)
+            .map(|key| self.single.get(&key)?.plaintext(Kind::Secret, node));
+        if let Some((hash, bytes)) = parts.collect::<Option<Vec<_>>>()?.concat().split_first_chunk()
+        {
+            return codec::from_cbor(bytes)
+                .ok()
+                .filter(|_| ContentHash::of(bytes) == ContentHash::new(*hash));
         }
         let value = |(key, plain): (String, Option<Vec<u8>>)| {
             let value = plain.or_else(|| self.single.get(&key)?.plaintext(Kind::Secret, node))?;

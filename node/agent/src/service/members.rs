@@ -83,6 +83,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .route("/v1/local/opinion/{job}", get(local::opinion))
         .route("/v1/local/estimate", post(forecast::local).with_state(jobs.clone()))
         .route("/v1/local/node", post(describing::local))
+        .route(super::certificates::PATH, get(super::certificates::local))
         .route("/v1/local/fetches", get(fetching::local).with_state(images.clone()))
         .route("/v1/local/logs/{tender}/{index}", get(local::logs))
         .route("/v1/local/tasks/{tender}/{index}/session", get(sessions::local))

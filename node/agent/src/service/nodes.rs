@@ -173,6 +173,7 @@ fn detail(core: &Core, view: NodeView) -> NodeDetail {
         chain: links.iter().map(|link| name(core, link.subject)).collect(),
         trusts_jobs: card.is_some_and(|card| card.trusts_jobs),
         witness: card.is_some_and(|card| card.witness),
+        listeners: card.map(|card| card.listeners.clone()).unwrap_or_default(),
         commit: card.and_then(|card| card.commit.clone()),
         connected_at: None,
         answered_us: None,

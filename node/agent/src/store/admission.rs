@@ -26,8 +26,8 @@ use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 use starling_api::access::Role;
 use starling_api::deploy::runs_alike;
-use starling_api::frameworks::document::Document;
-use starling_api::frameworks::kubernetes::{Resource, labels};
+use starling_api::frameworks::document::{Collection, Document};
+use starling_api::frameworks::kubernetes::{Resource, labels, services};
 use starling_api::text::few;
 use starling_core::effect::{JobEdit, ObjectWrite};
 
@@ -251,6 +251,7 @@ impl<'a> Admission<'a> {
                 Need::Object(_)
                 | Need::Image(_)
                 | Need::Admin(_)
+                | Need::Share { .. }
                 | Need::Account(_)
                 | Need::DeployerSocket
                 | Need::Ingress(_)
@@ -345,6 +346,9 @@ impl<'a> Admission<'a> {
     ) -> Result<NewPorts, ServiceError> {
         self.caller.check_namespace(&name.namespace)?;
         match Kind::deserialize(StrDeserializer::<Error>::new(&name.kind)) {
+            Ok(Kind::Kubernetes) if name.name.starts_with("persistentvolumes/") => {
+                self.caller.authorize(Role::Admin, "write persistentvolumes")
+            }
             Ok(
                 Kind::Secret
                 | Kind::Config
@@ -395,6 +399,15 @@ impl<'a> Admission<'a> {
                     }),
                 )
             }
+            // It decides who serves its Ingresses.
+            Some(class) if class.resource() == Some(Resource::IngressClass) => {
+                let all =
+                    self.reader.documents.list(Collection::Kubernetes(Resource::Ingress), None);
+                let own =
+                    all.filter(|ingress| services::class_of(&ingress.value) == Some(&class.name));
+                self.change(own.map(|ingress| Need::Object(ingress.object())))
+                    .map(|()| NewPorts::default())
+            }
             Some(document) => self.needs(
                 &document.namespace,
                 &document.name,
@@ -413,6 +426,9 @@ impl<'a> Admission<'a> {
     ) -> Option<String> {
         let why = needs.into_iter().find_map(|need| match need {
             Need::Admin(why) => Some(why.clone()),
+            Need::Share { share, writes } => users::exports(self.reader, namespace)
+                .all(|export| export.share != *share || (*writes && export.read_only))
+                .then(|| "its host mounts a network share for it".to_owned()),
             Need::DeployerSocket => Some("its Docker socket may change the cluster".to_owned()),
             Need::Network(network)
                 if self.caller.sees(namespace) && !self.caller.sees(&network.namespace) =>

@@ -9,6 +9,7 @@ use starling_core::changes::{Changed, Step};
 use starling_core::effect::Now;
 use tokio::sync::watch;
 
+use super::deleted::DeletedWorkloads;
 use super::reader::Counters;
 use super::{Changes, Documents, Reader, Shared, Subject};
 
@@ -16,14 +17,17 @@ use super::{Changes, Documents, Reader, Shared, Subject};
 pub(crate) struct Publisher {
     documents: Documents,
     counters: Counters,
+    deleted: DeletedWorkloads,
     version: watch::Sender<u64>,
     shared: Arc<Shared>,
 }
 
 impl Publisher {
     pub(super) fn new(core: &Core, version: watch::Sender<u64>, shared: Arc<Shared>) -> Self {
+        let documents = Documents::of(core.state());
         Self {
-            documents: Documents::of(core.state()),
+            deleted: DeletedWorkloads::of(core.state(), &documents),
+            documents,
             counters: Counters::default(),
             version,
             shared,
@@ -31,7 +35,13 @@ impl Publisher {
     }
 
     pub(crate) fn reader<'a>(&'a self, core: &'a Core, now: Now) -> Reader<'a> {
-        Reader { core, now, documents: &self.documents, counters: &self.counters }
+        Reader {
+            core,
+            now,
+            documents: &self.documents,
+            deleted: &self.deleted,
+            counters: &self.counters,
+        }
     }
 
     /// Announces what the core's last input changed.
@@ -54,8 +64,17 @@ impl Publisher {
             written.extend(new);
         }
         changes.jobs.extend(jobs.iter().map(|job| state.origin(job)));
+        // A lost or removed node takes its pods with it.
+        let affected = self
+            .deleted
+            .iter()
+            .take_while(|_| !nodes.is_empty())
+            .map(|(job, _)| job)
+            .chain(jobs.iter().copied())
+            .collect();
+        let deleted = self.deleted.update(state, &self.documents, affected, &replaced);
         let owners = jobs.iter().filter_map(|job| self.documents.owner_of(state.spec_of(job)?.1));
-        let documents = owners.chain(&replaced).chain(&written);
+        let documents = owners.chain(&replaced).chain(&written).chain(&deleted);
         changes
             .documents
             .extend(documents.map(|document| (document.full_name(), document.id().to_owned())));

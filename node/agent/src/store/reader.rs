@@ -14,8 +14,9 @@ use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_core::Core;
 use starling_core::effect::Now;
-use starling_core::view::{Ended, TaskView};
+use starling_core::view::{Ended, TaskState, TaskView};
 
+use super::deleted::DeletedWorkloads;
 use super::{Addresses, Documents};
 
 /// What reads have cost.
@@ -32,6 +33,7 @@ pub(crate) struct Reader<'a> {
     pub(crate) core: &'a Core,
     pub(crate) now: Now,
     pub(crate) documents: &'a Documents,
+    pub(crate) deleted: &'a DeletedWorkloads,
     pub(crate) counters: &'a Counters,
 }
 
@@ -96,6 +98,32 @@ impl Reader<'_> {
     pub(crate) fn owned_by(self, owner: &Document) -> Vec<Workload> {
         self.workloads(self.core.state().jobs_owned_by(owner.id()), |spec| {
             spec.namespace == owner.namespace
+        })
+    }
+
+    /// A deleted job with the pods that still run on reachable nodes.
+    pub(crate) fn terminating(self, job: JobId) -> Option<Workload> {
+        let (core, addresses) = (self.core, Addresses::of(self.core));
+        let (generation, spec) = core.state().spec_of(&job)?;
+        let mut views = core.task_views(&job, Ended::Shown);
+        views.retain(|view| !view.ended && view.node.is_some() && view.state != TaskState::Lost);
+        let tasks = latest(views).map(|view| {
+            let task = instance(core, &addresses, view);
+            // Its node may not know of the deletion yet.
+            Instance {
+                terminating: task.terminating.or(Some(task.view.since)),
+                is_ready: false,
+                ..task
+            }
+        });
+        Some(Workload {
+            view: core.job_view(&job)?,
+            spec: spec.clone(),
+            generation,
+            lineage: vec![job],
+            last: job,
+            home: None,
+            tasks: tasks.collect(),
         })
     }
 
@@ -178,6 +206,7 @@ fn instance(core: &Core, addresses: &Addresses, view: TaskView) -> Instance {
             .find(|(_, end)| end.epoch.tender == view.tender)
             .map(|(_, end)| &end.containers)
     };
+    let terminating = claim.and_then(|(_, claim)| claim.terminating_since());
     Instance {
         readiness: claim.and_then(|(_, claim)| claim.readiness.clone()),
         containers: claim
@@ -191,7 +220,12 @@ fn instance(core: &Core, addresses: &Addresses, view: TaskView) -> Instance {
             .and_then(|(_, claim)| core.state().spec(&claim.generation.spec))
             .cloned()
             .map(Box::new),
-        is_ready: claim.is_some_and(|(node, it)| it.is_ready() && !core.is_lost(node)),
+        is_ready: terminating.is_none()
+            && claim.is_some_and(|(node, it)| it.is_ready() && !core.is_lost(node)),
+        created: claim
+            .and_then(|(_, claim)| claim.pod_times.as_ref())
+            .map_or(view.since, |times| times.created),
+        terminating,
         view,
     }
 }

@@ -104,6 +104,14 @@ impl Document {
         )
     }
 
+    /// The Kubernetes object of a job, as far as the job shows it.
+    pub fn of_job(job: &gossip_core::spec::JobSpec) -> Option<Self> {
+        let data =
+            gossip_core::codec::to_cbor(&super::kubernetes::applied::reconstruct(job).to_string())
+                .ok()?;
+        Self::proposed(&ObjectName::new(Kind::Kubernetes, &job.namespace, &job.name), &Blob(data))
+    }
+
     fn decode(object: &Object, version: Generation, body: &Body) -> Option<Self> {
         let ObjectName { kind, namespace, name: key } = &body.object;
         let kind = KINDS.into_iter().find(|known| known.as_str() == kind)?;

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use gossip_core::container::ContainerSpec;
 use gossip_core::id::{JobId, NodeId};
 
+use gossip_core::moment::WallTime;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, TaskSpec};
 pub use starling_core::view::{EndCause, TaskState};
@@ -31,6 +32,9 @@ pub struct Instance {
     pub view: TaskView,
     pub address: Option<Ipv4Addr>,
     pub is_ready: bool,
+    /// When its pod was placed, and when it was told to stop.
+    pub created: WallTime,
+    pub terminating: Option<WallTime>,
     /// The result of its first container's readiness check.
     pub readiness: Option<Box<gossip_core::health::Health>>,
     /// Those of a pod with a sandbox.

@@ -17,6 +17,7 @@ pub mod services;
 pub mod spdy;
 pub mod stateful;
 pub mod status;
+pub mod storage;
 pub mod workloads;
 
 use std::path::Path;
@@ -41,6 +42,8 @@ const RBAC: &str = "rbac.authorization.k8s.io/v1";
 pub enum Resource {
     Namespace,
     StorageClass,
+    IngressClass,
+    PersistentVolume,
     ServiceAccount,
     ClusterRole,
     ClusterRoleBinding,
@@ -79,9 +82,11 @@ pub struct Names {
 }
 
 impl Resource {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::Namespace,
         Self::StorageClass,
+        Self::IngressClass,
+        Self::PersistentVolume,
         Self::ServiceAccount,
         Self::ClusterRole,
         Self::ClusterRoleBinding,
@@ -114,6 +119,8 @@ impl Resource {
             Self::StorageClass => {
                 ("storage.k8s.io/v1", "StorageClass", "storageclasses", Some("sc"))
             }
+            Self::IngressClass => ("networking.k8s.io/v1", "IngressClass", "ingressclasses", None),
+            Self::PersistentVolume => ("v1", "PersistentVolume", "persistentvolumes", Some("pv")),
             Self::ServiceAccount => ("v1", "ServiceAccount", "serviceaccounts", Some("sa")),
             Self::ClusterRole => (RBAC, "ClusterRole", "clusterroles", None),
             Self::ClusterRoleBinding => (RBAC, "ClusterRoleBinding", "clusterrolebindings", None),
@@ -164,6 +171,8 @@ impl Resource {
             Self::Namespace
                 | Self::Node
                 | Self::StorageClass
+                | Self::IngressClass
+                | Self::PersistentVolume
                 | Self::ClusterRole
                 | Self::ClusterRoleBinding
         )
@@ -203,7 +212,8 @@ pub fn value_kind(resource: Resource) -> Option<Kind> {
 pub fn values_of(namespace: &str, object: &Value) -> impl Iterator<Item = ObjectName> {
     let kind = Resource::of_object(object).and_then(value_kind);
     kind.into_iter().flat_map(move |kind| {
-        secrets::contents(object).into_iter().map(move |(key, _)| {
+        let keys = secrets::contents(object).into_iter().map(|(key, _)| key);
+        keys.chain(secrets::part_keys(object)).map(move |key| {
             ObjectName::new(kind, namespace, &value_name(meta(object, "name"), &key))
         })
     })
@@ -228,9 +238,36 @@ pub fn labels(object: &Value) -> gossip_core::labels::Labels {
         .collect()
 }
 
-/// Whether it is a claim whose deletion waits.
+/// Whether it is a claim whose deletion waits, or a pod that is stopping.
 pub fn is_terminating(object: &Value) -> bool {
     !meta(object, "deletionTimestamp").is_empty()
+}
+
+/// The name of the newest class that has this annotation.
+fn default_class<'a>(classes: &[&'a Value], annotation: &str) -> Option<&'a str> {
+    let marked =
+        classes.iter().filter(|class| class["metadata"]["annotations"][annotation] == "true");
+    marked.max_by_key(|class| meta(class, "creationTimestamp")).map(|class| meta(class, "name"))
+}
+
+/// Why the kinds of an API group are not served, and what to use instead.
+pub fn why_unsupported(group: &str) -> String {
+    let why = match group {
+        "admissionregistration.k8s.io" => {
+            "admission webhooks need consensus, which Starling does not have; use namespace policies"
+        }
+        "coordination.k8s.io" => {
+            "Leases need consensus, which Starling does not have; run one replica without leader election"
+        }
+        "autoscaling" => "there are no autoscalers; use `kubectl scale`",
+        _ if group == "apiextensions.k8s.io"
+            || (group.contains('.') && !group.ends_with(".k8s.io")) =>
+        {
+            "custom resources need consensus, which Starling does not have; use the built-in Ingress, certificates and replicated claims"
+        }
+        _ => "use a kind that `kubectl api-resources` lists",
+    };
+    format!("{why}, or run your own Kubernetes with `starling kube-node`")
 }
 
 /// Sets or removes an annotation. Go's encoder leaves an empty map out.

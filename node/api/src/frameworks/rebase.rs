@@ -3,25 +3,31 @@
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 
-use super::json::items;
+use super::json::{Bad, items};
 
 /// Fields that are replaced whole. A mix of two images or of two variants would mean nothing.
 const ATOMIC: [&str; 6] = ["pod", "root", "files", "network", "test", "restart"];
 
+/// The warning if there is no old definition to compare with.
+pub const REPLACED_WHOLE: &str = "the job is replaced whole, with any change that another front end made; see `starling history`";
+
 /// `current` with what differs between the translations of the old and the new definition. Pinned
 /// images and versions of secrets stay, unless the definition names others.
-pub fn rebase(old: &JobSpec, new: &JobSpec, current: &JobSpec) -> JobSpec {
+pub fn rebase(old: &JobSpec, new: &JobSpec, current: &JobSpec) -> Result<JobSpec, Bad> {
     let mut current = current.as_asked();
     current.count_no_nodes();
     // Canaries belong to the release that this one replaces.
     if !old.runs_like(new) {
         current.update.canaries = old.update.canaries;
     }
-    let Ok(mut merged) =
-        serde_json::from_value::<JobSpec>(merge(&json!(old), &json!(new), &json!(current)))
-    else {
-        return new.clone();
-    };
+    let merged = merge(&json!(old), &json!(new), &json!(current));
+    let mut merged: JobSpec = serde_json::from_value(merged).map_err(|error| {
+        let name = current.reference();
+        Bad::Invalid(format!(
+            "this conflicts with a change of {name} through another front end ({error}); \
+             undo that change first, see `starling history {name}`"
+        ))
+    })?;
     // An update policy may not suit what the other side added, such as a volume.
     for policy in [merged.update, current.update, new.update] {
         merged.update = gossip_core::spec::UpdateSpec {
@@ -33,7 +39,7 @@ pub fn rebase(old: &JobSpec, new: &JobSpec, current: &JobSpec) -> JobSpec {
             break;
         }
     }
-    merged
+    Ok(merged)
 }
 
 /// Makes an update resolve the job's images as `new` names them.
@@ -83,7 +89,10 @@ fn merge_named(old: &Value, new: &Value, current: &Value) -> Value {
             [old, current].map(|all| items(all).find(|other| other["name"] == item["name"]));
         old.zip(current).map_or_else(|| item.clone(), |(old, current)| merge(old, item, current))
     };
-    items(new).map(item).collect()
+    let is_added =
+        |item: &&Value| items(old).chain(items(new)).all(|other| other["name"] != item["name"]);
+    // The first item is the main one, whatever its name is.
+    items(new).map(item).chain(items(current).skip(1).filter(is_added).cloned()).collect()
 }
 
 /// The items of `current`, with those that `new` adds, changes or drops.
@@ -121,8 +130,32 @@ mod tests {
     fn a_replaced_or_removed_mount_does_not_return() {
         let with = |volumes: &[&str]| job(json!({ "volume": volumes }));
         let (old, new) = (with(&["aa:/a"]), with(&["aa:/a", "bb:/b"]));
-        assert_eq!(rebase(&old, &new, &with(&["cc:/a"])), with(&["cc:/a", "bb:/b"]));
-        assert_eq!(rebase(&old, &new, &with(&[])), with(&["bb:/b"]));
+        assert_eq!(
+            rebase(&old, &new, &with(&["cc:/a"])).expect("merged"),
+            with(&["cc:/a", "bb:/b"])
+        );
+        assert_eq!(rebase(&old, &new, &with(&[])).expect("merged"), with(&["bb:/b"]));
+    }
+
+    #[test]
+    fn an_added_sidecar_stays() {
+        let mut current = job(json!({}));
+        let sidecar = gossip_core::spec::TaskSpec {
+            name: "logs".into(),
+            ..current.groups[0].tasks[0].clone()
+        };
+        current.groups[0].tasks.push(sidecar.clone());
+        let merged =
+            rebase(&job(json!({})), &job(json!({ "image": "app:2" })), &current).expect("merged");
+        assert_eq!(merged.groups[0].tasks[1..], [sidecar]);
+    }
+
+    #[test]
+    fn changes_that_cannot_be_combined_are_refused() {
+        let mut process = job(json!({}));
+        process.groups[0].tasks[0].run =
+            gossip_core::spec::Program::process(vec!["true".into()], None);
+        assert!(rebase(&job(json!({})), &job(json!({ "image": "app:2" })), &process).is_err());
     }
 
     #[test]
@@ -151,7 +184,10 @@ mod tests {
                 json!({ "secret": ["a", "b"] }),
             ),
         ] {
-            assert_eq!(rebase(&job(json!({})), &job(ours), &job(theirs)), job(both));
+            assert_eq!(
+                rebase(&job(json!({})), &job(ours), &job(theirs)).expect("merged"),
+                job(both)
+            );
         }
     }
 }

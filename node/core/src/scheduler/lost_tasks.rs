@@ -53,6 +53,7 @@ impl Scheduler {
                     let (generation, epoch, at) = (*generation, *epoch, now.wall);
                     lost.push(Outcome {
                         containers: Vec::new(),
+                        final_update: None,
                         slot,
                         generation,
                         epoch,

@@ -215,6 +215,8 @@ pub struct Allocation {
     pub pod: Option<Box<super::pod::Pod>>,
     /// How its task ended, while its sidecars have yet to.
     pub over: Option<Over>,
+    /// See [`gossip_core::fact::Outcome::final_update`].
+    pub final_update: Option<Box<gossip_core::object::Blob>>,
     /// Which better claim runs beside its task, and since which moment; that may be before this start.
     pub doubled: Option<(ClaimRank, i64)>,
 }

@@ -33,9 +33,14 @@ impl Kind {
             is_namespaced: resource.is_namespaced(),
             backend: Backend::Objects(resource),
         });
-        let empty = |kind, plural, short, is_namespaced| Self {
-            names: Names { api_version: "v1", kind, plural, short: Some(short) },
-            is_namespaced,
+        let empty = Self {
+            names: Names {
+                api_version: "v1",
+                kind: "ReplicationController",
+                plural: "replicationcontrollers",
+                short: Some("rc"),
+            },
+            is_namespaced: true,
             backend: Backend::Empty,
         };
         let computed = |api_version, kind, plural, backend: Backend| Self {
@@ -44,8 +49,7 @@ impl Kind {
             backend,
         };
         objects.chain([
-            empty("ReplicationController", "replicationcontrollers", "rc", true),
-            empty("PersistentVolume", "persistentvolumes", "pv", false),
+            empty,
             computed(METRICS, "PodMetrics", "pods", Backend::PodMetrics),
             computed(METRICS, "NodeMetrics", "nodes", Backend::NodeMetrics),
             computed(
@@ -105,6 +109,7 @@ impl Kind {
                 Resource::Namespace
                 | Resource::Node
                 | Resource::Claim
+                | Resource::PersistentVolume
                 | Resource::Service
                 | Resource::Ingress
                 | Resource::DisruptionBudget

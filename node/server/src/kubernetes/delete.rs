@@ -11,7 +11,8 @@ use super::status::{Reply, Status, details, reply};
 use super::view;
 
 /// Typed clients expect the deleted object for these kinds, and a `Status` for the others.
-const RETURNS_OBJECT: [Resource; 6] = [
+const RETURNS_OBJECT: [Resource; 7] = [
+    Resource::PersistentVolume,
     Resource::Namespace,
     Resource::StorageClass,
     Resource::ServiceAccount,
@@ -40,6 +41,7 @@ struct Preconditions {
 /// The options of the body and the query together.
 struct Deletion {
     is_dry_run: bool,
+    orphans: bool,
     preconditions: Option<Preconditions>,
     warnings: Vec<String>,
 }
@@ -55,7 +57,7 @@ impl Deletion {
             options.propagation_policy.as_deref().or(call.value("propagationPolicy"))
         };
         if let Some(policy) =
-            policy.filter(|policy| !matches!(*policy, "Background" | "Foreground"))
+            policy.filter(|policy| !matches!(*policy, "Background" | "Foreground" | "Orphan"))
         {
             let message = format!("propagationPolicy: {policy} is not supported; use Background");
             return Err(Status::invalid(message));
@@ -70,7 +72,12 @@ impl Deletion {
         }
         let is_dry_run =
             call.is_dry_run()? || options.dry_run.is_some_and(|stages| !stages.is_empty());
-        Ok(Self { is_dry_run, preconditions: options.preconditions, warnings })
+        Ok(Self {
+            is_dry_run,
+            orphans: policy == Some("Orphan"),
+            preconditions: options.preconditions,
+            warnings,
+        })
     }
 
     fn of(call: &Call) -> Result<Self, Status> {
@@ -95,7 +102,11 @@ impl Deletion {
 
     async fn run(&self, call: &Call, target: Target<'_>) -> Result<(Value, Vec<String>), Status> {
         self.check_preconditions(call, target).await?;
-        Ok(call.service.delete_kubernetes(&call.principal, target, self.is_dry_run).await?)
+        let options = starling_agent::kubernetes::DeleteOptions {
+            is_dry_run: self.is_dry_run,
+            orphans: self.orphans,
+        };
+        Ok(call.service.delete_kubernetes(&call.principal, target, options).await?)
     }
 }
 

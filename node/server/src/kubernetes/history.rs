@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use starling_api::frameworks::kubernetes::meta;
@@ -17,6 +18,10 @@ const CLOSED_MAX: usize = 512;
 const CLOSED_BYTES_MAX: usize = 8 << 20;
 /// How many of a watch's latest events it can be resumed from.
 const STEPS_MAX: usize = 256;
+/// Limits on the terminating pods that are kept.
+const AWAITED_MAX: usize = 16;
+const AWAITED_FOR: Duration = Duration::from_secs(5);
+
 /// The estimated memory of an entry without its metadata.
 const ENTRY_BYTES: usize = 192;
 
@@ -28,6 +33,7 @@ pub(super) struct Scope {
     pub(super) namespace: Option<String>,
 }
 
+#[derive(PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) scope: Scope,
     pub(super) selectors: [String; 2],
@@ -147,6 +153,8 @@ pub(super) struct History {
     logs: Mutex<Vec<Weak<Mutex<Log>>>>,
     /// Keeps logs alive, with their sizes. Newest first.
     closed: Mutex<VecDeque<(SharedLog, usize)>>,
+    /// The pods that were last listed by name while they were terminating. Newest first.
+    awaited: Mutex<VecDeque<(Key, Instant, Value)>>,
 }
 
 impl History {
@@ -155,6 +163,25 @@ impl History {
         let version = unique_version();
         self.close(self.open(Log::new(key.scope, Some(key.selectors), known(objects), &version)));
         version
+    }
+
+    pub(super) fn record_awaited(&self, key: Key, pod: Value) {
+        let mut awaited = lock(&self.awaited);
+        awaited.retain(|(other, at, _)| *other != key && at.elapsed() < AWAITED_FOR);
+        awaited.truncate(AWAITED_MAX - 1);
+        awaited.push_front((key, Instant::now(), pod));
+    }
+
+    /// The terminating pod of the client's last list, if another has its name by now.
+    ///
+    /// To wait for a deletion, kubectl lists the pod and then starts an informer, which accepts any
+    /// version. If that began with the successor, it would wait forever.
+    pub(super) fn take_replaced(&self, key: &Key, present: &[Value]) -> Option<Value> {
+        let mut awaited = lock(&self.awaited);
+        let at = awaited.iter().position(|(other, ..)| other == key)?;
+        let (_, listed, pod) = awaited.remove(at)?;
+        (listed.elapsed() < AWAITED_FOR && meta(present.first()?, "uid") != meta(&pod, "uid"))
+            .then_some(pod)
     }
 
     pub(super) fn record_write(&self, scope: Scope, object: &Value) {

@@ -48,7 +48,11 @@ pub(super) struct Route {
 impl Route {
     pub(super) fn parse(method: &Method, path: &str, is_watch: bool) -> Result<Self, Status> {
         let unknown = || {
-            let message = format!("{path} is not part of Starling's subset of the Kubernetes API");
+            let group = path.strip_prefix("/apis/").and_then(|rest| rest.split('/').next());
+            let why =
+                starling_api::frameworks::kubernetes::why_unsupported(group.unwrap_or_default());
+            let message =
+                format!("{path} is not part of Starling's subset of the Kubernetes API: {why}");
             Status::new(StatusCode::NOT_FOUND, "NotFound", message)
         };
         let parts = segments(path);
@@ -90,7 +94,7 @@ impl Route {
         let allowed = subresource.map_or(kind.verbs(), Subresource::verbs);
         let verb = verb.filter(|verb| allowed.contains(verb)).ok_or_else(|| {
             let cause = match kind.backend {
-                Backend::Empty => format!("Starling has no {plural}; use Deployments and claims"),
+                Backend::Empty => format!("Starling has no {plural}; use Deployments"),
                 Backend::Objects(resource) if !resource.is_writable() => {
                     format!("{plural} are read-only")
                 }

@@ -1,11 +1,13 @@
 //! The columns that `kubectl get` prints.
 
 use serde_json::{Value, json};
-use starling_api::frameworks::kubernetes::{Resource, entries, items, meta, selector};
+use starling_api::frameworks::kubernetes::storage::DEFAULT_CLASS_ANNOTATION;
+use starling_api::frameworks::kubernetes::{
+    Resource, entries, is_terminating, items, meta, selector,
+};
 
 /// An empty cell would shift the later columns for scripts that split at spaces.
 const NONE: &str = "<none>";
-const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// Column names with their values. A name that starts with `+` is shown only with `-o wide`.
 type Cells = Vec<(&'static str, String)>;
@@ -81,7 +83,11 @@ fn cells_of_kind(resource: Resource, object: &Value) -> Cells {
         Resource::Service => vec![
             ("Type", text(&spec["type"])),
             ("Cluster-IP", text(&spec["clusterIP"])),
-            ("External-IP", list(&status["loadBalancer"]["ingress"], |entry| text(&entry["ip"]))),
+            (
+                "External-IP",
+                list(&status["loadBalancer"]["ingress"], |entry| text(&entry["ip"]))
+                    + &text(&spec["externalName"]),
+            ),
             ("Port(s)", list(&spec["ports"], service_port)),
         ],
         Resource::Endpoints => vec![("Endpoints", list(&object["subsets"], subset_addresses))],
@@ -101,6 +107,18 @@ fn cells_of_kind(resource: Resource, object: &Value) -> Cells {
             vec![("Status", "Terminating".to_owned())]
         }
         Resource::Claim | Resource::Namespace => vec![("Status", text(&status["phase"]))],
+        Resource::IngressClass => vec![("Controller", text(&spec["controller"]))],
+        Resource::PersistentVolume => {
+            let claim = spec
+                .get("claimRef")
+                .map(|claim| format!("{}/{}", text(&claim["namespace"]), text(&claim["name"])));
+            vec![
+                ("Capacity", text(&spec["capacity"]["storage"])),
+                ("Status", text(&status["phase"])),
+                ("Claim", claim.unwrap_or_default()),
+                ("StorageClass", text(&spec["storageClassName"])),
+            ]
+        }
         Resource::StorageClass => {
             let is_default = object["metadata"]["annotations"][DEFAULT_CLASS_ANNOTATION] == "true";
             vec![
@@ -229,10 +247,6 @@ fn subset_addresses(subset: &Value) -> String {
 fn holds(object: &Value, kind: &str) -> bool {
     items(&object["status"]["conditions"])
         .any(|condition| condition["type"] == kind && condition["status"] == "True")
-}
-
-fn is_terminating(object: &Value) -> bool {
-    !meta(object, "deletionTimestamp").is_empty()
 }
 
 fn reference(target: &Value) -> String {

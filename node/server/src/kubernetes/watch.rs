@@ -2,7 +2,7 @@
 //!
 //! A version that this listener does not remember gets 410, which makes clients list again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -93,15 +93,24 @@ struct Watcher {
 impl Watcher {
     async fn run(
         mut self,
-        first: Delta,
+        mut first: Delta,
         mut source: Option<ObjectWatch>,
         limit: Duration,
     ) -> Option<()> {
         let mut expiry = std::pin::pin!(tokio::time::sleep(limit));
-        self.send_changes(first).await?;
         if self.call.flag("sendInitialEvents") {
+            let objects =
+                match self.call.history.take_replaced(&self.call.history_key(), &first.objects) {
+                    Some(pod) => {
+                        first.replaced.push(meta(&pod, "uid").to_owned());
+                        vec![pod]
+                    }
+                    None => std::mem::take(&mut first.objects),
+                };
+            self.send_changes(Delta { replaced: Vec::new(), objects }).await?;
             self.send_bookmark(json!({ "k8s.io/initial-events-end": "true" })).await?;
         }
+        self.send_changes(first).await?;
         loop {
             let delta = tokio::select! {
                 delta = next(source.as_mut()) => delta?,
@@ -118,9 +127,14 @@ impl Watcher {
     async fn send_changes(&mut self, delta: Delta) -> Option<()> {
         let Delta { mut replaced, mut objects } = delta;
         objects.retain(|object| self.selector.matches(object));
-        let present: BTreeSet<_> =
-            objects.iter().map(|object| meta(object, "uid").to_owned()).collect();
-        replaced.retain(|uid| !present.contains(uid));
+        let present: BTreeMap<_, _> =
+            objects.iter().map(|object| (meta(object, "uid"), meta(object, "name"))).collect();
+        // Clients index by name, and a pod's name loses its suffix when its predecessor ends.
+        replaced.retain(|uid| {
+            present.get(uid.as_str()).is_none_or(|name| {
+                self.recorder.entry(uid).is_some_and(|entry| entry.metadata()["name"] != *name)
+            })
+        });
         // Deletions go first, because a new object may have the name of a deleted one.
         for uid in replaced {
             let Some(entry) = self.recorder.entry(&uid) else { continue };

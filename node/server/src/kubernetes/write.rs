@@ -130,11 +130,12 @@ pub(super) async fn store(
     let mode = if call.is_dry_run()? { WriteMode::DryRun } else { WriteMode::Edit };
     let manager = (!call.is_apply()).then_some(manager(call)?);
     let target = call.target(resource, name);
-    // A namespace and its default account exist before they are stored.
+    // A namespace, its default account and the built-in classes exist before they are stored.
     let implied = match (resource, call.route.verb) {
-        (Resource::Namespace | Resource::ServiceAccount, Verb::Patch | Verb::Update) => {
-            call.service.get_kubernetes(&call.principal, target).await.ok()
-        }
+        (
+            Resource::Namespace | Resource::ServiceAccount | Resource::StorageClass,
+            Verb::Patch | Verb::Update,
+        ) => call.service.get_kubernetes(&call.principal, target).await.ok(),
         _ => None,
     };
     // A `ServiceError` cannot carry the causes of a `Status`, so it only aborts the write.

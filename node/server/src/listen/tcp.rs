@@ -15,10 +15,10 @@ use starling_agent::service::Service;
 use starling_api::types::Complaint;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::connection::{Connection, Stream};
-use crate::auth::certificate;
+use crate::auth::certificate::Certificates;
 use crate::auth::token::{Gate, authenticate};
 use crate::kubernetes::{self, Audience};
 
@@ -60,10 +60,8 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
     }
     let secured: Vec<_> =
         ["http", "kube"].iter().filter_map(|it| Some(addresses.get(*it)?.ip())).collect();
-    let (tls, certificate) = (!secured.is_empty())
-        .then(|| certificate::acceptor(options, &secured))
-        .transpose()?
-        .unzip();
+    let (tls, certificate) =
+        (!secured.is_empty()).then(|| Certificates::open(options, &secured)).transpose()?.unzip();
     let docker = options.tcp.docker_socket.as_deref().filter(|it| it.as_os_str() != "off");
     let docker = docker
         .map(super::unix::bind)
@@ -101,17 +99,23 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
 
 /// Serves the Kubernetes API to this node's pods. `pem` holds the certificate and its key.
 pub(super) fn serve_pods(service: &Service, listener: TcpListener, pem: &str) {
-    match certificate::acceptor_from_pem(pem) {
+    match Certificates::fixed(pem) {
         Ok(tls) => serve_https(service, listener, tls, kubernetes::router(service, Audience::Pods)),
         Err(error) => tracing::error!(%error, "cannot use the certificate of the API for pods"),
     }
 }
 
-fn serve_https(service: &Service, listener: TcpListener, tls: TlsAcceptor, router: Router) {
+fn serve_https(service: &Service, listener: TcpListener, tls: Arc<Certificates>, router: Router) {
     accept(service, listener, move |service, stream, ends| {
         let connection = stream.supervise(&service, Duration::MAX);
-        let (handshake, router) = (tls.accept(stream), with_connection(&router, connection));
+        let (tls, router) = (tls.clone(), with_connection(&router, connection));
         async move {
+            let handshake = async {
+                let start =
+                    LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+                let name = start.client_hello().server_name().map(str::to_lowercase);
+                start.into_stream(tls.config(&service, ends.local.ip(), name).await).await
+            };
             if let Ok(Ok(stream)) = tokio::time::timeout(HEADERS_FOR, handshake).await {
                 serve(stream, router, ends, service.shutdown().clone()).await;
             }

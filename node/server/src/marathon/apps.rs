@@ -243,7 +243,7 @@ pub(super) fn changed(
     if released::fetches_in_shell(&current.spec) && !before.runs_like(&new) {
         released::rewrite(&mut before);
     }
-    let mut spec = rebase(&before, &new, &current.spec);
+    let mut spec = rebase(&before, &new, &current.spec)?;
     // Scaling must not replace tasks because a tag has moved.
     if !change["container"].is_null() {
         unpin_images(&mut spec, &new);

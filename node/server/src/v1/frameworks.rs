@@ -103,7 +103,7 @@ async fn certificate(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
 ) -> Result<Json<Option<String>>, ServiceError> {
-    Ok(Json(service.certificate(&principal)?.map(str::to_owned)))
+    Ok(Json(service.certificate(&principal).await?))
 }
 
 /// The caller's role is checked before the resource is looked up.
@@ -134,5 +134,5 @@ async fn delete_kubernetes(
     Path((plural, namespace, name)): Path<(String, String, String)>,
 ) -> Result<Json<Value>, ServiceError> {
     let target = Target::new(resource(&principal, Role::Deployer, &plural)?, &namespace, &name);
-    service.delete_kubernetes(&principal, target, false).await.map(|it| Json(it.0))
+    service.delete_kubernetes(&principal, target, Default::default()).await.map(|it| Json(it.0))
 }

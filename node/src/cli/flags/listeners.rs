@@ -18,7 +18,7 @@ pub(crate) struct ListenerArgs {
     /// Serve the API and the dashboard over HTTPS [default port: 7829]
     #[arg(long, value_name = "ADDR", env = "STARLING_HTTP_LISTEN", value_parser = listen::<7829>, help_heading = HEADING)]
     http_listen: Option<Listen>,
-    /// PEM certificate chain for HTTPS listeners [default: self-signed, in DATA/http-cert.pem]
+    /// PEM certificate chain for HTTPS listeners [default: issued by DATA/http-cert.pem]
     #[arg(long, value_name = "FILE", env = "STARLING_HTTP_CERT", requires = "http_key", help_heading = HEADING)]
     http_cert: Option<PathBuf>,
     /// PEM private key of --http-cert

@@ -4,11 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
+use starling_agent::host::authority::Subject;
 use starling_api::access::{CreateToken, CreatedToken, Role};
 use starling_api::job::options::choice;
+use starling_api::member_types::NodeDetail;
 use starling_api::times;
 use starling_api::types::{Complaint, Status};
+use starling_core::view::{Listing, NodeView};
 
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
@@ -30,7 +33,7 @@ pub(crate) struct KubeconfigArgs {
     /// When the token expires, such as 30d [default: never]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     ttl: Option<Duration>,
-    /// The server's URL [default: from the agent's listener]
+    /// The server's URL [default: the floating address if all nodes serve the API, or else this node's]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
 }
@@ -43,6 +46,38 @@ pub(super) fn address_of(status: &Status) -> Option<IpAddr> {
         .filter(|it| !it.contains("p2p-circuit"))
         .filter_map(|it| it.split('/').nth(2)?.parse::<IpAddr>().ok());
     all.min_by_key(|it| (it.is_loopback(), it.is_ipv6()))
+}
+
+/// The first floating address, if every node that may hold it serves the API there.
+async fn floating_address(
+    client: &mut Client,
+    port: u16,
+    out: Output,
+) -> Result<Option<IpAddr>, Failed> {
+    // Older agents lack the route.
+    let addresses: Value =
+        client.get("/v1/addresses").await.and_then(|reply| reply.parse()).unwrap_or_default();
+    let Some(address) =
+        addresses["items"][0]["address"].as_str().and_then(|text| text.parse().ok())
+    else {
+        return Ok(None);
+    };
+    let nodes: Listing<NodeView> = client.get("/v1/nodes").await?.parse()?;
+    let mut builds = std::collections::BTreeSet::new();
+    for node in nodes.items {
+        let detail: NodeDetail = client.get(&format!("/v1/nodes/{}", node.id)).await?.parse()?;
+        if detail
+            .listeners
+            .get("kube")
+            .is_none_or(|own| !own.ip().is_unspecified() || own.port() != port)
+        {
+            out.note(&format!("it names this node, not the floating address: {} lacks --kube-listen 0.0.0.0:{port}", node.name));
+            return Ok(None);
+        }
+        builds.insert(detail.commit);
+    }
+    // During an upgrade, a released agent may hold the address.
+    Ok(Some(address).filter(|_| builds.len() == 1))
 }
 
 pub(crate) async fn run(
@@ -58,13 +93,23 @@ pub(crate) async fn run(
         );
         return Err(complaint.hint("restart its agent with --kube-listen 0.0.0.0").into());
     };
+    let chain: Option<String> = client.get("/v1/certificate").await?.parse()?;
+    let is_issued =
+        chain.as_deref().is_some_and(|pem| Subject::of(pem).is_ok_and(|own| own.is_generated()));
+    let floating = match args.server {
+        None if is_issued && listener.ip().is_unspecified() => {
+            floating_address(client, listener.port(), out).await?
+        }
+        _ => None,
+    };
     let ip = Some(listener.ip())
         .filter(|it| !it.is_unspecified())
+        .or(floating)
         .or_else(|| address_of(&status))
         .unwrap_or([127, 0, 0, 1].into());
     let server =
         args.server.unwrap_or_else(|| format!("https://{}", SocketAddr::new(ip, listener.port())));
-    let chain: Option<String> = client.get("/v1/certificate").await?.parse()?;
+
     let request = CreateToken {
         role: args.role,
         namespace: args.namespace.clone(),

@@ -73,6 +73,11 @@ fn references(value: &Value, found: &mut BTreeSet<(Resource, String)>) {
             "secret" => Some((Resource::Secret, inner.get("secretName").unwrap_or(&inner["name"]))),
             _ => None,
         };
+        let pull_secrets = items(inner).filter(|_| field == "imagePullSecrets");
+        found
+            .extend(pull_secrets.filter_map(|secret| {
+                Some((Resource::Secret, secret["name"].as_str()?.to_owned()))
+            }));
         found
             .extend(named.and_then(|(resource, name)| Some((resource, name.as_str()?.to_owned()))));
         references(inner, found);
@@ -161,6 +166,7 @@ impl Mirror {
             }) {
                 Some(pod) => _ = running.insert(meta(pod, "uid"), copy),
                 // The control plane keeps a deleted pod until its containers have stopped.
+                None if is_leaving(&copy) => _ = lingering.insert(key(&copy)),
                 None if copy["status"]["phase"] == "Running" => {
                     let task = copy["metadata"]["annotations"][TASK_ANNOTATION]
                         .as_str()

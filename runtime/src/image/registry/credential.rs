@@ -65,6 +65,11 @@ pub struct DockerConfig {
 }
 
 impl DockerConfig {
+    /// Parses the content of such a file.
+    pub fn parse(bytes: &[u8]) -> io::Result<Self> {
+        parse(bytes)
+    }
+
     /// Applies another file on top. Its inline credentials also override this file's helpers.
     pub fn merge(&mut self, over: Self) {
         let inline = over.credentials.keys().map(|host| (host.clone(), String::new()));

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::forwarder::Forwarder;
-use super::names::{Names, Reply};
+use super::names::{Forward, Names, Reply};
 use super::quota::Quota;
 use crate::container::Protocol;
 use crate::net::files::name_servers;
@@ -55,18 +55,15 @@ impl Server {
         self.names.borrow().reply(from, query, protocol)
     }
 
-    /// Asks these servers, or else the host's.
-    async fn forward(
-        &self,
-        mut servers: Vec<IpAddr>,
-        query: &[u8],
-        protocol: Protocol,
-    ) -> Option<Vec<u8>> {
+    /// Returns the answer for the client.
+    async fn forward(&self, forward: Box<Forward>, protocol: Protocol) -> Vec<u8> {
+        let mut servers = forward.servers.clone();
         if servers.is_empty() {
             servers = name_servers(&crate::net::resolvers::forwarded_resolv_conf());
         }
         let servers: Vec<_> = servers.into_iter().map(|server| (server, PORT).into()).collect();
-        self.forwarder.forward(&servers, query, protocol).await
+        let reply = self.forwarder.forward(&servers, &forward.query, protocol).await;
+        forward.answer(reply)
     }
 
     async fn serve_udp(self, socket: Arc<UdpSocket>) {
@@ -76,16 +73,15 @@ impl Server {
             while work.try_join_next().is_some() {}
             match self.reply(from, &buffer[..length], Protocol::Udp) {
                 Reply::Answer(answer) => _ = socket.try_send_to(&answer, from),
-                Reply::Forward(servers, failure) => {
+                Reply::Forward(forward) => {
                     let Some(token) = self.open.admit(from.ip()) else {
-                        let _ = socket.try_send_to(&failure, from);
+                        let _ = socket.try_send_to(&forward.answer(None), from);
                         continue;
                     };
-                    let (socket, query) = (Arc::clone(&socket), buffer[..length].to_vec());
+                    let socket = Arc::clone(&socket);
                     let server = self.clone();
                     let relay = async move {
-                        let answer =
-                            server.forward(servers, &query, Protocol::Udp).await.unwrap_or(failure);
+                        let answer = server.forward(forward, Protocol::Udp).await;
                         let _ = socket.send_to(&answer, from).await;
                         drop(token);
                     };
@@ -123,9 +119,7 @@ impl Server {
         let query = read_message(stream).await?;
         let answer = match self.reply(from, &query, Protocol::Tcp) {
             Reply::Answer(answer) => answer,
-            Reply::Forward(servers, failure) => {
-                self.forward(servers, &query, Protocol::Tcp).await.unwrap_or(failure)
-            }
+            Reply::Forward(forward) => self.forward(forward, Protocol::Tcp).await,
             Reply::Ignore => return Err(io::ErrorKind::InvalidData.into()),
         };
         write_message(stream, &answer).await

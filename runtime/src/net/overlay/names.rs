@@ -8,6 +8,8 @@
 //! | `_5432._tcp.db` | an SRV record for each replica in the pool |
 //! | `db-0.db` | the pod with that host name behind a Kubernetes Service |
 //! | `kubernetes.default` | the address of the API relay |
+//! | `kube-dns.kube-system` | the address of this server |
+//! | an ExternalName Service | a CNAME, and the records of its target |
 //!
 //! Each may be followed by `.NAMESPACE`, and then by `.svc` or `.svc.cluster.local`. As under
 //! Docker, it may instead be followed by `.NETWORK`.
@@ -20,7 +22,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, PTR, SRV};
+use hickory_proto::rr::rdata::{A, CNAME, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::plan::{Plan, Readiness, Replica, Service};
@@ -32,6 +34,12 @@ use crate::net::Subnet;
 /// In seconds. A replica's address ends with the replica, so clients should soon ask again.
 const TTL: u32 = 5;
 const API_NAME: &str = "kubernetes.default";
+const RESOLVER_NAME: &str = "kube-dns.kube-system";
+const POD_DOMAIN: &str = ".pod.cluster.local";
+
+/// The longest chain of ExternalName Services.
+const ALIASES_MAX: usize = 8;
+
 const RECORDS_MAX: usize = 512;
 /// The largest reply over UDP to a client with EDNS; it is never fragmented.
 const UDP_BYTES_MAX: u16 = 1232;
@@ -40,9 +48,37 @@ const UDP_BYTES_MAX: u16 = 1232;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
     Answer(Vec<u8>),
-    /// Ask these servers, or the host's if there are none. If that fails, send the bytes.
-    Forward(Vec<IpAddr>, Vec<u8>),
+    Forward(Box<Forward>),
     Ignore,
+}
+
+/// A query for another server.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Forward {
+    /// Empty for the host's.
+    pub(super) servers: Vec<IpAddr>,
+    pub(super) query: Vec<u8>,
+    /// It has the aliases that led to the queried name.
+    response: Message,
+    limit: u16,
+}
+
+impl Forward {
+    /// What the client gets for that server's reply, or for none.
+    pub fn answer(self, reply: Option<Vec<u8>>) -> Vec<u8> {
+        let Self { mut response, limit, .. } = self;
+        let target = match reply {
+            Some(reply) if response.answers.is_empty() => return reply,
+            reply => reply.and_then(|bytes| Message::from_vec(&bytes).ok()),
+        };
+        response.metadata.response_code = ResponseCode::ServFail;
+        if let Some(target) = target {
+            response.metadata.response_code = target.metadata.response_code;
+            response.metadata.truncation = target.metadata.truncation;
+            response.answers.extend(target.answers);
+        }
+        encode(response, limit)
+    }
 }
 
 /// A plan with an index of its names.
@@ -185,33 +221,66 @@ impl Names {
             None if from == self.host => Client::Host,
             None => Client::Unknown,
         };
+        let mut query = query.clone();
+        loop {
+            let records = match self.resolve(client, &query) {
+                Some(Ok(records)) if response.answers.len() <= ALIASES_MAX => records,
+                Some(result) => {
+                    response.metadata.response_code =
+                        result.err().unwrap_or(ResponseCode::ServFail);
+                    break;
+                }
+                None => {
+                    let servers =
+                        if let Client::Task(it) = client { &it.resolvers[..] } else { &[] };
+                    let servers =
+                        servers.iter().map(|server| self.reachable(client, *server)).collect();
+                    let query = if response.answers.is_empty() {
+                        bytes.to_vec()
+                    } else {
+                        let mut request = request;
+                        request.queries = vec![query];
+                        request.to_vec().unwrap_or_default()
+                    };
+                    return Reply::Forward(Forward { servers, query, response, limit }.into());
+                }
+            };
+            let record = |data| Record::from_rdata(query.name.clone(), TTL, data);
+            if let [alias @ RData::CNAME(CNAME(target))] = &records[..]
+                && query.query_type != RecordType::CNAME
+            {
+                response.answers.push(record(alias.clone()));
+                query.name = target.clone();
+                continue;
+            }
+            let asked = records.into_iter().filter(|it| it.record_type() == query.query_type);
+            response.answers.extend(asked.take(RECORDS_MAX).map(record));
+            break;
+        }
+        response.metadata.authoritative = true;
+        Reply::Answer(encode(response, limit))
+    }
+
+    /// `None` for a name outside the cluster.
+    fn resolve(
+        &self,
+        client: Client<'_>,
+        query: &Query,
+    ) -> Option<Result<Vec<RData>, ResponseCode>> {
         let name = query.name.to_ascii().trim_end_matches('.').to_ascii_lowercase();
         let is_in_range = |address| {
             self.range.contains(address)
                 && !self.plan.excluded.iter().any(|network| network.contains(address))
         };
         let searched = name.strip_suffix(&format!(".{DOMAIN}"));
-        let is_ours = searched.is_some() || reversed(&name).is_some_and(is_in_range);
+        let is_ours = searched.is_some()
+            || name.ends_with(POD_DOMAIN)
+            || reversed(&name).is_some_and(is_in_range);
         // A container's search list may have added the domain to a short name.
         let name = searched.filter(|short| !short.contains('.')).unwrap_or(&name);
         let linked = if let Client::Task(it) = client { it.links.get(name) } else { None };
-        match self.records(client, linked.map_or(name, String::as_str), query) {
-            Some(records) => {
-                let asked = records.into_iter().filter(|it| it.record_type() == query.query_type);
-                let record = |data| Record::from_rdata(query.name.clone(), TTL, data);
-                response.answers = asked.take(RECORDS_MAX).map(record).collect();
-            }
-            None if is_ours => response.metadata.response_code = ResponseCode::NXDomain,
-            None => {
-                response.metadata.response_code = ResponseCode::ServFail;
-                let servers = if let Client::Task(it) = client { &it.resolvers[..] } else { &[] };
-                let servers =
-                    servers.iter().map(|server| self.reachable(client, *server)).collect();
-                return Reply::Forward(servers, encode(response, limit));
-            }
-        }
-        response.metadata.authoritative = true;
-        Reply::Answer(encode(response, limit))
+        let records = self.records(client, linked.map_or(name, String::as_str), query);
+        records.map(Ok).or(is_ours.then_some(Err(ResponseCode::NXDomain)))
     }
 
     /// Queries are forwarded from the host, which has no route to fixed addresses.
@@ -229,14 +298,32 @@ impl Names {
     /// `None` if the name is not one of the cluster's, for this client.
     fn records(&self, client: Client<'_>, name: &str, query: &Query) -> Option<Vec<RData>> {
         if let Some(address) = reversed(name) {
-            let (service, replica) = self.replica(*self.addresses.get(&address)?);
+            let own = self.replica(*self.addresses.get(&address)?);
+            // A pod keeps its host name only in the Service that is its subdomain.
+            let named =
+                self.plan.services.iter().filter(|service| service.selection.is_some()).find_map(
+                    |service| {
+                        let pod = service
+                            .replicas
+                            .iter()
+                            .find(|pod| pod.address == address && pod.hostname == own.1.hostname)?;
+                        Some((&**service, pod))
+                    },
+                );
+            let (service, replica) = named.unwrap_or(own);
             let target = full_name(service, replica)
                 .filter(|_| self.finds(client, service, Some(&service.namespace)));
             return target.map(|it| vec![RData::PTR(PTR(it))]);
         }
+        if let Some((dashed, _namespace)) =
+            name.strip_suffix(POD_DOMAIN).and_then(|rest| rest.split_once('.'))
+        {
+            return Some(vec![RData::A(A(dashed.replace('-', ".").parse().ok()?))]);
+        }
         let qualified =
             [&format!(".{DOMAIN}"), ".svc"].into_iter().find_map(|it| name.strip_suffix(it));
-        if self.plan.api_port.is_some() && qualified.unwrap_or(name) == API_NAME {
+        let bare = qualified.unwrap_or(name);
+        if bare == RESOLVER_NAME || (self.plan.api_port.is_some() && bare == API_NAME) {
             let address = if matches!(client, Client::Host) { self.node } else { GATEWAY };
             return Some(vec![RData::A(A(address))]);
         }
@@ -289,6 +376,17 @@ impl Names {
         };
         let a = |address: Ipv4Addr| RData::A(A(address));
         if let Some(services) = named(name) {
+            if let Some(target) = services
+                .iter()
+                .find_map(|service| service.selection.as_ref()?.external_name.as_ref())
+            {
+                let alias = || {
+                    Name::from_ascii(format!("{}.", target.trim_end_matches('.')))
+                        .ok()
+                        .map(|name| RData::CNAME(CNAME(name)))
+                };
+                return Some(Vec::from_iter(target.parse().ok().map(a).or_else(alias)));
+            }
             if query.query_type == RecordType::SRV {
                 return Some(self.srv(&services, |service| srv_ports(service, None)));
             }

@@ -13,7 +13,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 7;
+const PROTOCOL: u32 = 8;
 
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +154,9 @@ pub struct Selection {
     /// Whether its name resolves to the replicas rather than to its address.
     pub is_headless: bool,
     pub ports: Vec<ServicePort>,
+    /// The name that it is an alias of.
+    #[serde(default)]
+    pub external_name: Option<String>,
 }
 
 /// A port of a service's address.

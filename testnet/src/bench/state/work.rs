@@ -139,6 +139,7 @@ fn entries(number: u64) -> io::Result<Vec<Entry>> {
     let (hash, blob) = spec.to_blob().map_err(io::Error::other)?;
     let outcome = |index| Outcome {
         containers: Vec::new(),
+        final_update: None,
         slot: SlotId { job: job(number), group: GroupName::main(), index },
         generation: Generation { counter: 1, spec: hash },
         epoch: Epoch { counter: 1, tender: number },
@@ -168,6 +169,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),

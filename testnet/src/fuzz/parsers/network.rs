@@ -42,21 +42,18 @@ pub(crate) fn dns(bytes: &[u8]) -> Result<Fate, String> {
     };
     let (range, plan) =
         (Subnet::around(web.address, 12), Plan { services: vec![web.into()], ..Plan::default() });
-    match Resolver::new(range, HOST, Arc::new(plan), Arc::default()).reply(
+    let reply = match Resolver::new(range, HOST, Arc::new(plan), Arc::default()).reply(
         HOST,
         bytes,
         Protocol::Udp,
     ) {
-        DnsReply::Ignore => Ok(Fate::Refused),
-        DnsReply::Answer(reply) | DnsReply::Forward(_, reply) => {
-            ensure(reply.len() <= 1232, "the reply does not fit a datagram")?;
-            ensure(
-                reply.is_empty() || reply.get(..2) == bytes.get(..2),
-                "the reply has another id",
-            )?;
-            Ok(Fate::Taken)
-        }
-    }
+        DnsReply::Ignore => return Ok(Fate::Refused),
+        DnsReply::Answer(reply) => reply,
+        DnsReply::Forward(forward) => forward.answer(None),
+    };
+    ensure(reply.len() <= 1232, "the reply does not fit a datagram")?;
+    ensure(reply.is_empty() || reply.get(..2) == bytes.get(..2), "the reply has another id")?;
+    Ok(Fate::Taken)
 }
 
 pub(crate) fn probe(bytes: &[u8]) -> Result<Fate, String> {

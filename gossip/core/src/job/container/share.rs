@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The kernel reads one page of options, and the agent adds an address.
 const BYTES_MAX: usize = 3072;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Share {
     pub kind: ShareKind,
     /// `[SERVER]:/PATH` or `//SERVER/SHARE`.
@@ -14,7 +14,7 @@ pub struct Share {
     pub options: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ShareKind {
     Nfs,

@@ -35,6 +35,7 @@ fn an_opening_of_the_longest_claims_fits_a_record() {
         gpus: Vec::new(),
         ailing: None,
         containers: Vec::new(),
+        pod_times: None,
         last_restart: Some(Box::new(LastRestart::new(
             TaskEnd::NotStarted { code: i32::MIN, reason: "é".repeat(512) },
             WallTime(u64::MAX),

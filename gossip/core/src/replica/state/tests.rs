@@ -44,6 +44,7 @@ fn claim(index: u32, counter: u64) -> Claim {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),
@@ -54,7 +55,16 @@ fn claim(index: u32, counter: u64) -> Claim {
 fn outcome(index: u32, counter: u64, end: TaskEnd) -> Outcome {
     let claim = claim(index, counter);
     let (slot, generation, epoch) = (claim.slot, claim.generation, claim.epoch);
-    Outcome { containers: Vec::new(), slot, generation, epoch, end, at: WallTime(0), restarts: 0 }
+    Outcome {
+        containers: Vec::new(),
+        final_update: None,
+        slot,
+        generation,
+        epoch,
+        end,
+        at: WallTime(0),
+        restarts: 0,
+    }
 }
 
 #[test]

@@ -222,6 +222,7 @@ impl Host {
                 let (epoch, end, at) = (claim.epoch, TaskEnd::Stopped, WallTime(self.epoch));
                 let outcome = Outcome {
                     containers: Vec::new(),
+                    final_update: None,
                     slot,
                     generation,
                     epoch,
@@ -268,6 +269,7 @@ fn claim(job: JobId, index: u32, counter: u64) -> Claim {
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
         items: Default::default(),
@@ -412,6 +414,7 @@ fn who_got_half_a_checkpoint_of_a_writer_that_died_hears_the_rest_from_others() 
         let (end, at) = (TaskEnd::Stopped, WallTime(1));
         Entry::Fact(Record::Outcome(Outcome {
             containers: Vec::new(),
+            final_update: None,
             slot,
             generation,
             epoch,

@@ -27,6 +27,7 @@ use super::transfer::turn;
 use super::{failed, near, tags};
 use crate::access::{Principal, forbidden};
 use crate::error::{ErrorKind, ServiceError};
+use crate::images::sources::{PullRequest, PullSecrets};
 use crate::images::{DOCUMENTS_BYTES_MAX, ImageManager, in_store, sources, verified};
 use crate::peer;
 
@@ -126,7 +127,7 @@ pub(crate) async fn pin(
     spec: &mut JobSpec,
 ) -> Result<Vec<String>, ServiceError> {
     let mut known: BTreeMap<(String, Option<String>), Pinned> = BTreeMap::new();
-    let mut notices = Vec::new();
+    let (mut notices, secrets) = (Vec::new(), &PullSecrets::of_job(spec));
     for task in spec.groups.iter_mut().flat_map(|group| &mut group.tasks) {
         if let Program::Container(container) = &mut task.run {
             for files in container.shipped_mut() {
@@ -134,7 +135,8 @@ pub(crate) async fn pin(
                     || files.name.clone(),
                     |id| Digest::new(*id.as_bytes()).to_string(),
                 );
-                files.bytes = Some(find(manager, principal, &id, Pull::Never, None).await?.bytes);
+                files.bytes =
+                    Some(find(manager, principal, &id, Pull::Never, None, secrets).await?.bytes);
             }
         }
         let is_process = matches!(task.run, Program::Process { .. });
@@ -151,8 +153,11 @@ pub(crate) async fn pin(
             // Files have no registry: if they are not here by now they never will be.
             if is_process {
                 let id = Digest::new(*id.as_bytes());
-                image.bytes =
-                    Some(find(manager, principal, &id.to_string(), Pull::Never, None).await?.bytes);
+                image.bytes = Some(
+                    find(manager, principal, &id.to_string(), Pull::Never, None, secrets)
+                        .await?
+                        .bytes,
+                );
             } else if let Some(requested) = image.platform.as_deref().and_then(architecture_of) {
                 let known = image.current_pins().filter(|it| it.images.contains_key(requested));
                 let mut pins = known.cloned().unwrap_or_else(|| platforms::forced(requested, id));
@@ -166,9 +171,15 @@ pub(crate) async fn pin(
         let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned =
-                    find(manager, principal, &image.name, image.pull, image.platform.clone())
-                        .await?;
+                let pinned = find(
+                    manager,
+                    principal,
+                    &image.name,
+                    image.pull,
+                    image.platform.clone(),
+                    secrets,
+                )
+                .await?;
                 notices.extend(pinned.notices().cloned());
                 known.insert(key, pinned.clone());
                 pinned
@@ -197,6 +208,7 @@ async fn find(
     text: &str,
     pull: Pull,
     platform: Option<String>,
+    secrets: &PullSecrets,
 ) -> Result<Pinned, ServiceError> {
     let targets = Targets::new(manager, platform).await?;
     match known(manager, text, pull, &targets).await? {
@@ -204,7 +216,9 @@ async fn find(
         Err(unheard) if pull == Pull::Never => {
             Err(near::hinted(manager, text, unknown(text, unheard)).await)
         }
-        Err(unheard) => from_registry(manager, principal, text, pull, &targets, unheard).await,
+        Err(unheard) => {
+            from_registry(manager, principal, text, pull, (&targets, secrets), unheard).await
+        }
     }
 }
 
@@ -425,7 +439,7 @@ async fn from_registry(
     principal: &Principal,
     text: &str,
     pull: Pull,
-    targets: &Targets,
+    (targets, secrets): (&Targets, &PullSecrets),
     unheard: Unheard,
 ) -> Result<Pinned, ServiceError> {
     let refused = match text.parse::<Reference>() {
@@ -433,13 +447,20 @@ async fn from_registry(
         Ok(name) => {
             let _turn = turn(manager).await?;
             let tagging = tags::for_job(manager, principal, &name).await?;
-            match sources::pull(manager, targets.pull_request(name.clone(), tagging)).done().await {
+            let request = PullRequest {
+                secrets: secrets.clone(),
+                ..targets.pull_request(name.clone(), tagging)
+            };
+            match sources::pull(manager, request).done().await {
                 Ok(info) => {
                     return pinned(&info, Some(&name))
                         .for_job(text, targets)
                         .map_err(|it| failed(&it));
                 }
-                Err(error) => not_pulled(text, &name, pull, unheard, &error),
+                Err(error) if secrets.is_empty() => not_pulled(text, &name, pull, unheard, &error),
+                Err(error) => {
+                    not_pulled(text, &name, pull, unheard, &error).hint_first(SECRETS_HINT)
+                }
             }
         }
     };
@@ -479,6 +500,9 @@ pub(super) fn unknown(text: &str, unheard: Unheard) -> ServiceError {
     }
     ServiceError::new(ErrorKind::NotFound, complaint.hint(HINT))
 }
+
+const SECRETS_HINT: &str =
+    "the imagePullSecrets must exist before the pod, with a valid login for that registry";
 
 const HINT: &str = "starling image load FILE   from an archive of docker save or an OCI layout\n\
     starling image pull NAME   from a registry\n\

@@ -90,7 +90,7 @@ impl Targets {
             let others = self.members.iter().copied().filter(|it| *it != here);
             platforms.extend(others.map(str::to_owned));
         }
-        PullRequest { name, platforms, pinned: None, tagging }
+        PullRequest { name, platforms, pinned: None, tagging, secrets: Default::default() }
     }
 }
 

@@ -16,9 +16,11 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use gossip_core::container::architecture_of;
 use runtime::image::{
-    self, ImageError, ImageInfo, ImageSource, Origin, PinnedImage, Platform, PullOptions, Reference,
+    self, ImageError, ImageInfo, ImageSource, Origin, PinnedImage, Platform, PullOptions,
+    Reference, RegistryError,
 };
 
+use super::PullSecrets;
 use crate::images::{Giver, ImageManager, Meter, WeakMeter};
 
 /// What came of a pull, for all who waited for it.
@@ -35,6 +37,7 @@ pub(crate) struct PullRequest {
     /// Set if a task needs the image.
     pub(crate) pinned: Option<PinnedImage>,
     pub(crate) tagging: Tagging,
+    pub(crate) secrets: PullSecrets,
 }
 
 /// What a pull does with its tag.
@@ -92,10 +95,11 @@ pub(crate) fn pull(manager: &ImageManager, request: PullRequest) -> Pull {
 }
 
 async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pulled {
-    let PullRequest { name, platforms, pinned, tagging } = request;
+    let PullRequest { name, platforms, pinned, tagging, secrets } = request;
     let origin = if tagging == Tagging::Permanent { Origin::Asked } else { Origin::Needed };
     let sets_tag = tagging != Tagging::Untagged;
-    let registry = super::options(&manager).await?;
+    let mut logins = super::logins(&manager, secrets, name.host()).await?;
+    let registry = logins.next().unwrap_or_default();
     let mut options = PullOptions { registry, origin, pinned, sets_tag, ..Default::default() };
     options.architectures = member_architectures(&manager).await;
     meter.from(Giver::Host(name.host().to_owned()));
@@ -105,15 +109,25 @@ async fn make(manager: ImageManager, request: PullRequest, meter: Meter) -> Pull
         true
     });
     let mut platforms = platforms.into_iter();
+    options.platform = platforms.next().and_then(|text| parse_platform(&text));
     let pulled = loop {
-        options.platform = platforms.next().and_then(|text| parse_platform(&text));
         match image::pull(manager.agent.runtime.images(), &name, &options, watcher.clone()).await {
-            Err(ImageError::Platform { .. }) if !platforms.as_slice().is_empty() => {}
+            Err(ImageError::Platform { .. }) if !platforms.as_slice().is_empty() => {
+                options.platform = platforms.next().and_then(|text| parse_platform(&text));
+            }
+            Err(ImageError::Registry(error)) if is_denial(&error) && logins.len() > 0 => {
+                options.registry = logins.next().unwrap_or_default();
+            }
             pulled => break pulled,
         }
     };
     manager.supply.touch();
     Ok(pulled?)
+}
+
+/// Some registries hide a private repository.
+fn is_denial(error: &RegistryError) -> bool {
+    error.wants_credentials() || matches!(error, RegistryError::NoRepository { .. })
 }
 
 /// Fetches the members' manifests from the index of an image that is pinned for `architecture`.
@@ -123,14 +137,21 @@ pub(crate) async fn pull_manifests(
     architecture: &str,
     pinned: PinnedImage,
 ) -> Result<Option<ImageSource>, ImageError> {
-    let options = PullOptions {
-        registry: super::options(manager).await?,
+    let secrets = PullSecrets::of_image(&manager.agent, pinned.id).await;
+    let mut logins = super::logins(manager, secrets, name.host()).await?;
+    let mut options = PullOptions {
         architectures: member_architectures(manager).await,
         platform: parse_platform(architecture),
         pinned: Some(pinned),
         ..Default::default()
     };
-    image::pull_manifests(manager.agent.runtime.images(), name, &options).await
+    loop {
+        options.registry = logins.next().unwrap_or_default();
+        match image::pull_manifests(manager.agent.runtime.images(), name, &options).await {
+            Err(ImageError::Registry(error)) if is_denial(&error) && logins.len() > 0 => {}
+            result => return result,
+        }
+    }
 }
 
 /// `None` if a member has not reported its platform, for example because it is unreachable.

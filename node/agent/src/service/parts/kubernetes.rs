@@ -10,7 +10,7 @@ use starling_api::frameworks::kubernetes::status::node_change;
 
 use crate::access::Principal;
 use crate::error::ServiceError;
-use crate::kubernetes::{Account, Caller, ObjectWatch, Target, WriteMode, Written};
+use crate::kubernetes::{Account, Caller, DeleteOptions, ObjectWatch, Target, WriteMode, Written};
 use crate::service::Service;
 
 impl Service {
@@ -76,10 +76,10 @@ impl Service {
         &self,
         principal: &Principal,
         target: Target<'_>,
-        dry_run: bool,
+        options: DeleteOptions,
     ) -> Result<(Value, Vec<String>), ServiceError> {
         principal.authorize(Role::Deployer, "delete_kubernetes")?;
-        self.parts.kubernetes.delete_kubernetes(principal, target, dry_run).await
+        self.parts.kubernetes.delete_kubernetes(principal, target, options).await
     }
 
     pub async fn list_kubernetes(

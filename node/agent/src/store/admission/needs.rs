@@ -5,7 +5,7 @@
 
 use gossip_core::container::{
     ApiAccess, ContainerSpec, DEFAULT_NETWORK, ImageSpec, IngressPort, MountOptions, MountSpec,
-    NetworkSpec, Networking, PortSpec, Provided, ProvidedMount, RootSpec, Route, Tls,
+    NetworkSpec, Networking, PortSpec, Provided, ProvidedMount, RootSpec, Route, Share, Tls,
 };
 use gossip_core::id::JobId;
 use gossip_core::limits::TaskLimits;
@@ -47,6 +47,11 @@ impl std::fmt::Display for Port {
 pub(crate) enum Need {
     /// Access to the host, with the reason.
     Admin(String),
+    /// A network share. Only admins may mount one, unless it is a PersistentVolume of the namespace.
+    Share {
+        share: Share,
+        writes: bool,
+    },
     /// A Docker socket with the rights of a deployer, which outlives any token.
     DeployerSocket,
     /// The token of a service account of its namespace.
@@ -71,6 +76,8 @@ pub(crate) enum Need {
         host: String,
         path: String,
         tls: bool,
+        /// False if another ingress controller serves it.
+        is_proxied: bool,
     },
     Network(ObjectName),
     /// A secret or config, or a document.
@@ -96,11 +103,15 @@ impl Need {
         [Self::Port(Port { number, udp }), Self::Ingress(Port { number, udp })]
     }
 
-    pub(crate) fn route(Route { host, path, tls, port: _, is_exact: _ }: &Route) -> Self {
+    pub(crate) fn route(
+        Route { host, path, tls, port: _, is_exact: _ }: &Route,
+        is_proxied: bool,
+    ) -> Self {
         Self::Route {
             host: host.to_lowercase(),
             path: path.trim_end_matches('/').to_owned(),
             tls: tls.is_some(),
+            is_proxied,
         }
     }
 
@@ -192,7 +203,7 @@ pub(super) fn of_document(document: &Document) -> Vec<Need> {
         }
         Content::Routes { rules, created: _ } => {
             for rule in rules {
-                needs.route(&rule.route);
+                needs.route(&rule.route, rule.is_proxied);
                 needs.all.push(Need::Service(object_name(
                     Resource::Service,
                     &document.namespace,
@@ -435,7 +446,7 @@ impl Needs<'_> {
         for &IngressPort { published, udp, target: _ } in ingress {
             self.all.extend(Need::ingress(published, udp));
         }
-        routes.iter().for_each(|route| self.route(route));
+        routes.iter().for_each(|route| self.route(route, true));
     }
 
     fn mount(&mut self, mount: &MountSpec) {
@@ -449,8 +460,8 @@ impl Needs<'_> {
             MountSpec::Volume { name, target: _, read_only: _, options: _ } => {
                 self.all.extend(Need::volume(self.namespace, name).filter(|_| !name.is_empty()))
             }
-            MountSpec::Share { share: _, target: _, read_only: _, options: _ } => {
-                self.admin_if(true, "its host mounts a network share for it")
+            MountSpec::Share { share, target: _, read_only, options: _ } => {
+                self.all.push(Need::Share { share: share.clone(), writes: !read_only })
             }
             MountSpec::Tmpfs { target: _, bytes: _, mode: _, options: _ } => {}
         }
@@ -473,8 +484,8 @@ impl Needs<'_> {
         self.all.extend(all.into_iter().map(Need::Network));
     }
 
-    fn route(&mut self, route: &Route) {
-        self.all.push(Need::route(route));
+    fn route(&mut self, route: &Route, is_proxied: bool) {
+        self.all.push(Need::route(route, is_proxied));
         match &route.tls {
             Some(Tls::Secret(name)) => {
                 self.all.push(Need::Object(ObjectName::new(Kind::Secret, self.namespace, name)))

@@ -37,6 +37,7 @@ impl Ownership<'_> {
 
     /// The ports on which the proxy listens for these needs.
     fn proxy_ports<'n>(&self, needs: impl Iterator<Item = &'n Need>) -> Vec<Port> {
+        let needs = needs.filter(|need| matches!(need, Need::Route { is_proxied: true, .. }));
         let Some(tls) = routes(needs).map(|(.., tls)| tls).max() else { return Vec::new() };
         let settings = self.state.overlay_settings();
         [settings.http_port]
@@ -139,7 +140,7 @@ pub(super) fn routes<'a>(
     needs: impl Iterator<Item = &'a Need>,
 ) -> impl Iterator<Item = (&'a str, &'a str, bool)> {
     needs.filter_map(|need| match need {
-        Need::Route { host, path, tls } => Some((host.as_str(), path.as_str(), *tls)),
+        Need::Route { host, path, tls, .. } => Some((host.as_str(), path.as_str(), *tls)),
         _ => None,
     })
 }

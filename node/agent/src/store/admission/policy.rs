@@ -68,6 +68,7 @@ impl Violation {
                 })
             }
             Need::Admin(_)
+            | Need::Share { .. }
             | Need::DeployerSocket
             | Need::Account(_)
             | Need::Ingress(_)

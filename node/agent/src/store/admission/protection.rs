@@ -130,6 +130,7 @@ fn key(need: &Need) -> Need {
             host: host.clone(),
             path: if host == "*" { path.clone() } else { String::new() },
             tls: false,
+            is_proxied: true,
         },
         other => other.clone(),
     }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use starling_api::frameworks::document::{Collection, Content, Document, Name};
 use starling_api::frameworks::kubernetes::notes::{Author, Notes};
 use starling_api::frameworks::kubernetes::services::Endpoint;
+use starling_api::frameworks::kubernetes::storage::Export;
 use starling_api::frameworks::kubernetes::workloads::translate;
 use starling_api::frameworks::kubernetes::{Resource, applied, values_of};
 
@@ -139,6 +140,17 @@ pub(super) fn document_needs(
         needs.extend(selected.map(|job| Need::Selects(state.origin(&job))));
     }
     needs
+}
+
+/// The exports of the PersistentVolumes that are bound or reserved to a namespace.
+pub(super) fn exports<'a>(reader: Reader<'a>, namespace: &'a str) -> impl Iterator<Item = Export> {
+    let volumes = reader.documents.list(Collection::Kubernetes(Resource::PersistentVolume), None);
+    let reserved =
+        volumes.filter(move |volume| volume.value["spec"]["claimRef"]["namespace"] == namespace);
+    let claims = reader.documents.list(Collection::Kubernetes(Resource::Claim), Some(namespace));
+    reserved
+        .flat_map(|volume| Export::of_volume(&volume.value))
+        .chain(claims.filter_map(|claim| Notes::of(&claim.value).share))
 }
 
 /// The Services that would lead to a job.

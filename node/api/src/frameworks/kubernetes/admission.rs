@@ -4,21 +4,17 @@ use gossip_core::moment::WallTime;
 use serde_json::{Value, json};
 
 use super::machinery::managed::{self, Manager};
-use super::machinery::{defaults, quantity, schema, validation};
+use super::machinery::{defaults, schema, validation};
 use super::notes::{Notes, REVISION};
 use super::{
     Resource, TASK_ANNOTATION, annotate, applied, entries, meta, network_policy, rbac, secrets,
-    services, stateful, uid_of,
+    services, stateful, storage, uid_of,
 };
 use crate::frameworks::json::{Bad, Field};
 use crate::times::timestamp;
-use crate::volumes::replication::{ReplicationRequest, SIZE_MIN, STORAGE_CLASS};
 
 /// The name and the plural must fit into a document's key.
 const NAME_BYTES_MAX: usize = 220;
-
-/// The storage class of plain volumes.
-pub const LOCAL_CLASS: &str = "local";
 
 /// The one finalizer. It is on a claim whose deletion waits.
 pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -96,7 +92,7 @@ pub fn admit(
     }
     warnings.extend(validation::check(resource, &object, old)?);
     warnings.extend(ignored_settings(sent, old));
-    warnings.extend(check_support(resource, &object, old)?);
+    warnings.extend(check_support(resource, &object)?);
     // The address of a Service is added when it is read, so its spec would never be the same.
     let differs = |pointer| old.is_some_and(|old| old.pointer(pointer) != object.pointer(pointer));
     let is_changed = (resource != Resource::Service && differs("/spec"))
@@ -130,11 +126,7 @@ fn ignored_settings(sent: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 /// Refuses or warns of what Kubernetes accepts and Starling lacks. Pod templates are checked later.
-fn check_support(
-    resource: Resource,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<Vec<String>, Bad> {
+fn check_support(resource: Resource, object: &Value) -> Result<Vec<String>, Bad> {
     let mut warnings = Vec::new();
     let mut warn_of = |pointer: &str, why: &str| {
         warnings.extend(
@@ -147,24 +139,19 @@ fn check_support(
                 "/metadata/deletionTimestamp",
                 "the claim is being deleted; apply it again once it is gone",
             );
-            claim(&Field::root(object).require("spec")?, old, &mut warnings)?;
+            storage::check_claim(object)?;
         }
 
-        Resource::Ingress => {
-            return services::routes(object).map(|_| services::ingress_warnings(object));
-        }
+        Resource::Ingress => _ = services::routes(object)?,
+        Resource::IngressClass => _ = Field::root(object).require("spec")?.require("controller")?,
         Resource::NetworkPolicy => return network_policy::check(object),
         Resource::StatefulSet => return stateful::check(object),
-        Resource::StorageClass => warn_of(
-            "/provisioner",
-            "a class has no effect; its claims are volumes on one node, which are deleted with them",
-        ),
+        Resource::StorageClass => return storage::check_class(object),
+        Resource::PersistentVolume => return storage::check_volume(object),
         Resource::ClusterRole => {
             warn_of("/aggregationRule", "this field has no effect; list the rules")
         }
-        Resource::ServiceAccount => {
-            warn_of("/imagePullSecrets", "this field has no effect; use `starling registry login`")
-        }
+
         Resource::RoleBinding | Resource::ClusterRoleBinding
             if rbac::subjects(object).any(|accounts| accounts.is_none()) =>
         {
@@ -258,61 +245,6 @@ fn metadata(
         );
     }
     Ok(())
-}
-
-fn claim(spec: &Field<'_>, old: Option<&Value>, warnings: &mut Vec<String>) -> Result<(), Bad> {
-    spec.allow(&["accessModes", "resources", "storageClassName", "volumeMode"])?;
-    if spec.text("volumeMode")?.is_some_and(|it| it != "Filesystem") {
-        return Err(spec.get("volumeMode")?.invalid("only Filesystem is supported"));
-    }
-    if spec.texts("accessModes")?.iter().any(|it| it.ends_with("Many")) {
-        warnings.push(
-            "spec.accessModes: a volume is on one node, so all pods that use it run there"
-                .to_owned(),
-        );
-    }
-    if spec.texts("accessModes")?.iter().any(|mode| mode == "ReadWriteOncePod") {
-        warnings.push("spec.accessModes: ReadWriteOncePod acts as ReadWriteOnce".to_owned());
-    }
-    let before = old.and_then(|old| claim_replication(&old["spec"]).ok().flatten());
-    match (before, claim_replication(spec.value)?) {
-        (Some(before), Some(now)) if now.size < before.size => {
-            return Err(spec
-                .get("resources")?
-                .invalid("a replicated claim cannot shrink; copy its files into a smaller claim"));
-        }
-        (Some(_), None) => {
-            return Err(spec.invalid(
-                "the storageClassName of a replicated claim is immutable; \
-                copy its files into a claim of the other class",
-            ));
-        }
-        (_, Some(_)) => return Ok(()),
-        (None, None) => {}
-    }
-    warnings.push(
-        "spec.resources: the claim is a volume on a node's disk; its size and class \
-        are not enforced"
-            .to_owned(),
-    );
-    Ok(())
-}
-
-/// What the spec of a claim asks for, if it has the replicated storage class.
-pub fn claim_replication(spec: &Value) -> Result<Option<ReplicationRequest>, Bad> {
-    if spec["storageClassName"] != STORAGE_CLASS {
-        return Ok(None);
-    }
-    let storage = &spec["resources"]["requests"]["storage"];
-    let size = storage
-        .as_str()
-        .and_then(quantity::parse)
-        .or(storage.as_f64())
-        .map(|bytes| SIZE_MIN.max(bytes as u64));
-    let request = ReplicationRequest { copies: Some(2), size, ..Default::default() };
-    request.over(None).map(|_| Some(request)).map_err(|bad| {
-        Bad::Invalid(format!("spec.resources.requests.storage: {}", bad.why.join("; ")))
-    })
 }
 
 /// Whether the object would be valid as a new one.

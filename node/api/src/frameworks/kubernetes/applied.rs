@@ -4,7 +4,7 @@
 use gossip_core::spec::{JobKind, JobSpec, LABELS_MAX, TaskSpec};
 use serde_json::{Value, json};
 
-use super::items;
+use super::{Resource, items};
 use crate::frameworks::definitions::copy_changes;
 
 /// The label of a job that holds its object's `spec`, without `replicas` and `paused`.
@@ -68,6 +68,32 @@ pub fn of(stored: &Value, job: &JobSpec) -> Value {
             &json!({ "replicas": job.groups.first().map(|group| group.count), "paused": paused }),
         );
     }
+    object
+}
+
+/// Stands in for the deleted object of a job, whose pods must still be listed.
+pub fn reconstruct(job: &JobSpec) -> Value {
+    let resource = match job.kind {
+        _ if !job.labels.contains_key(super::workloads::TEMPLATE_LABEL) => Resource::Pod,
+        JobKind::Batch => Resource::Job,
+        JobKind::Service if job.global => Resource::DaemonSet,
+        JobKind::Service => Resource::Deployment,
+    };
+    let mut labels = job.labels.clone();
+    labels.retain(|name, _| !name.starts_with("starling."));
+    let containers = Value::from_iter(tasks(job).map(|task| json!({ "name": task.name })));
+    let mut object =
+        json!({ "metadata": { "labels": labels }, "spec": { "containers": containers } });
+    if resource != Resource::Pod {
+        object = json!({ "spec": { "template": object } });
+    }
+
+    let identity = json!({
+        "apiVersion": resource.names().api_version,
+        "kind": resource.names().kind,
+        "metadata": { "name": job.name, "namespace": job.namespace, "uid": job.document_id() },
+    });
+    json_patch::merge(&mut object, &identity);
     object
 }
 

@@ -21,9 +21,27 @@ const HISTORY_BYTES_MAX: usize = 128 * 1024;
 pub struct Notes {
     /// The name of its job, if an object of another kind had taken its own.
     pub job_name: Option<String>,
-    /// A claim's volume existed before the claim, so it is not deleted with it.
+    /// A claim's volume is not deleted with it: it existed before, or its class retains it.
     pub keeps_volume: bool,
-    /// Whose rights the pods of a StatefulSet are created with.
+    /// The number of copies that a claim's class asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// A claim can only use a PersistentVolume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_static: bool,
+    /// What the PersistentVolume of a claim leads to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<super::storage::Export>,
+    /// The class of an Ingress, if that belongs or belonged to another controller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_class: Option<String>,
+    /// Identifies the parts in which a large Secret is stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parts: Option<String>,
+    /// A workload was deleted without its pods.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_orphaned: bool,
+    /// Whose rights the pods of a StatefulSet are created with, or a claim is bound with.
     pub author: Author,
     /// The hash of the revision that a StatefulSet's pods below its partition get.
     pub(super) held: Option<String>,
@@ -69,6 +87,14 @@ impl Notes {
     pub fn of(object: &Value) -> Self {
         let text = object["metadata"]["annotations"][ANNOTATION].as_str();
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    pub fn is_orphaned(object: &Value) -> bool {
+        // The notes may hold many templates.
+        object["metadata"]["annotations"][ANNOTATION]
+            .as_str()
+            .is_some_and(|text| text.contains("is_orphaned"))
+            && Self::of(object).is_orphaned
     }
 
     pub fn store(&self, object: &mut Value) {

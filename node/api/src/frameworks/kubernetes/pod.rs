@@ -17,9 +17,12 @@ use super::container::Container;
 use super::notes::Notes;
 use super::services::{PORT_LABEL, SUBDOMAIN_LABEL};
 use super::workloads::{Translated, template};
-use super::{Resource, entries, is_terminating, items, labels, meta, uid_of};
+use super::{Resource, entries, is_terminating, items, labels, meta, storage, uid_of};
 use crate::frameworks::json::{Bad, Field};
 use crate::job::{JobRequest, Outside};
+
+/// The label of a job that lists the Secrets with its registry credentials, separated by commas.
+pub const PULL_SECRETS_LABEL: &str = "starling.kubernetes.pull-secrets";
 
 /// References can repeat a value any number of times. No job with this much is valid.
 const EXPANDED_BYTES_MAX: usize = 4 * SPEC_BYTES_MAX;
@@ -122,6 +125,42 @@ impl<'a> Translation<'a> {
         }
     }
 
+    /// Also one that is being deleted.
+    fn find_claim(&self, name: &str) -> Option<&'a Value> {
+        self.others.iter().copied().find(|other| {
+            other["kind"] == Resource::Claim.names().kind && meta(other, "name") == name
+        })
+    }
+
+    pub(super) fn export_of(&self, claim: &str) -> Option<storage::Export> {
+        Notes::of(self.find_claim(claim)?).share
+    }
+
+    /// Makes the pod wait until a claim can be used.
+    pub(super) fn require_claim(&mut self, name: &str) {
+        self.require(Resource::Claim, name);
+        if self.find_claim(name).is_some_and(storage::awaits_volume) {
+            self.missing
+                .get_or_insert_with(|| format!("the claim {name:?} has no PersistentVolume yet"));
+        }
+    }
+
+    /// The names in the pod's `imagePullSecrets`, or else in its account's.
+    fn pull_secrets(&self) -> Option<String> {
+        let sources = [&template(self.object)["spec"]].into_iter().chain(find(
+            self.others,
+            Resource::ServiceAccount,
+            self.account(),
+        ));
+        let names = |source: &Value| {
+            Vec::from_iter(
+                items(&source["imagePullSecrets"]).filter_map(|secret| secret["name"].as_str()),
+            )
+            .join(",")
+        };
+        sources.map(names).find(|names| !names.is_empty())
+    }
+
     /// Reads a reference to a ConfigMap or Secret.
     pub(super) fn source(&mut self, kind: Kind, reference: &Field<'_>) -> Result<Source, Bad> {
         let name = reference
@@ -199,6 +238,11 @@ pub(super) fn prefix(owner: &Value, job: &JobSpec) -> String {
 /// The name of a workload's pod.
 pub fn name(owner: Option<&Value>, job: &JobSpec, index: u32) -> String {
     format!("{}-{index}", owner.map_or_else(|| job.name.clone(), |owner| prefix(owner, job)))
+}
+
+/// The name under which a pod is listed while its predecessor runs.
+pub fn suffixed_name(pod: &Value) -> String {
+    format!("{}x{:.5}", meta(pod, "name"), meta(pod, "uid"))
 }
 
 /// The uid of a workload's pod. Under released agents, each restart made a new pod.
@@ -326,6 +370,7 @@ pub(super) fn translate(mut it: Translation<'_>, pod: &Field<'_>) -> Result<Tran
     }));
     spec.labels
         .extend(pod.text("subdomain")?.map(|name| (SUBDOMAIN_LABEL.to_owned(), name.to_owned())));
+    spec.labels.extend(it.pull_secrets().map(|names| (PULL_SECRETS_LABEL.to_owned(), names)));
     // A probe shows when a new pod works, so it need not be observed.
     if spec.pod().is_some_and(|main| main.delays_readiness())
         && !it.fields.contains_key("update_monitor")
@@ -400,11 +445,6 @@ fn placement(it: &mut Translation<'_>, pod: &Field<'_>) -> Result<(), Bad> {
             "dnsPolicy",
             pod.text("dnsPolicy")?.is_some_and(|it| !it.starts_with("ClusterFirst")),
             "names are always resolved as with ClusterFirst",
-        ),
-        (
-            "imagePullSecrets",
-            !pod.get("imagePullSecrets")?.is_empty(),
-            "this field has no effect; use `starling registry login`",
         ),
         (
             "serviceAccountName",

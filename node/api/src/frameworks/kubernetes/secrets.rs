@@ -16,6 +16,43 @@ pub const REDACTED: &str = "PHJlZGFjdGVkPg==";
 /// under this name, which is no valid key.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
+/// Kubernetes' limit for the values of a Secret.
+const SECRET_BYTES_MAX: usize = 1 << 20;
+
+/// The values of a Secret are stored together, and that must fit into one journal record.
+pub const BUNDLE_BYTES_MAX: usize = 1000 * 1024;
+
+/// A larger bundle is split into this many parts.
+pub const PARTS: usize = 3;
+
+/// Whether its bundle must be split. Fails if it is too large even for that.
+pub fn needs_parts(secret: &Value) -> Result<bool, Bad> {
+    let sizes = Vec::from_iter(
+        contents(secret)
+            .into_iter()
+            .map(|(key, value)| (key.len(), value.map_or(0, |value| value.len()))),
+    );
+    if sizes.iter().filter(|(key, _)| *key > 0).map(|(_, value)| value).sum::<usize>()
+        > SECRET_BYTES_MAX
+    {
+        return Err(Bad::Invalid(
+            "data: the values are larger than 1 MiB; split the Secret".to_owned(),
+        ));
+    }
+    // CBOR adds up to 7 bytes to an entry, and 3 to the map.
+    let bundle = sizes.iter().map(|(key, value)| key + value + 10).sum::<usize>();
+    Ok(bundle > BUNDLE_BYTES_MAX
+        || sizes.iter().any(|(_, value)| *value > crate::objects::VALUE_BYTES_MAX))
+}
+
+/// The keys under which the parts of a stored Secret are kept. No key of a user has a slash.
+pub fn part_keys(secret: &Value) -> impl Iterator<Item = String> + use<> {
+    super::notes::Notes::of(secret)
+        .parts
+        .into_iter()
+        .flat_map(|id| (0..PARTS).map(move |part| format!("{id}/{part}")))
+}
+
 /// The values of a ConfigMap or Secret by key. A placeholder gives `None`.
 pub fn contents(object: &Value) -> Vec<(String, Option<Vec<u8>>)> {
     let decoded = |value: &Value| {

@@ -146,6 +146,11 @@ impl FieldTerm {
     }
 }
 
+/// Whether an object has the labels that a `LabelSelector` asks for. An absent one selects all.
+pub(super) fn selects(selector: &Value, object: &Value) -> bool {
+    Selector::parse(&to_text(selector), "").is_ok_and(|parsed| parsed.matches(object))
+}
+
 /// Writes a `LabelSelector` object in the syntax of the `labelSelector` parameter.
 pub fn to_text(selector: &Value) -> String {
     let labels = entries(&selector["matchLabels"])

@@ -9,13 +9,24 @@ use gossip_core::spec::JobSpec;
 use serde_json::Value;
 
 pub use self::write::complete;
-use super::{UID_LABEL, entries, items, meta, value_name};
+use super::notes::Notes;
+use super::{UID_LABEL, default_class, entries, items, meta, value_name};
 use crate::frameworks::json::{Bad, Field};
 
 /// Followed by a port's name, the label of a job that holds that port's number.
 pub(super) const PORT_LABEL: &str = "starling.kubernetes.port.";
 /// The label of a job that holds its pods' `subdomain`.
 pub const SUBDOMAIN_LABEL: &str = "starling.kubernetes.subdomain";
+
+/// The controller of an IngressClass that the built-in proxy serves.
+pub const CONTROLLER: &str = "starling/ingress";
+
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// These ask cert-manager for a certificate.
+const ISSUER_ANNOTATIONS: [&str; 3] =
+    ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer", "kubernetes.io/tls-acme"];
 
 /// An annotation is meant for an ingress controller if its prefix contains one of these.
 const CONTROLLERS: [&str; 12] = [
@@ -72,6 +83,7 @@ pub struct Endpoint {
     pub created: String,
     pub is_headless: bool,
     pub publishes_not_ready: bool,
+    pub external_name: Option<String>,
     namespace: String,
     selector: BTreeMap<String, String>,
     /// Each with the name of its target, if that is no number.
@@ -95,15 +107,18 @@ impl Endpoint {
                 text(&given["targetPort"]),
             ))
         };
+        let external_name = text(&spec["externalName"]).filter(|_| spec["type"] == "ExternalName");
         Self {
             created: meta(service, "creationTimestamp").to_owned(),
             is_headless: spec["clusterIP"] == "None",
             publishes_not_ready: spec["publishNotReadyAddresses"] == true,
             namespace: meta(service, "namespace").to_owned(),
             selector: entries(&spec["selector"])
+                .filter(|_| external_name.is_none())
                 .filter_map(|(key, value)| Some((key.clone(), text(value)?)))
                 .collect(),
             ports: items(&spec["ports"]).filter_map(port).collect(),
+            external_name,
         }
     }
 
@@ -136,10 +151,17 @@ pub struct Rule {
     pub route: Route,
     pub service: String,
     pub port_name: Option<String>,
+    /// False if another controller serves it.
+    pub is_proxied: bool,
+    /// Whether ACME provides the certificate while its Secret does not exist.
+    pub has_issuer: bool,
 }
 
 pub fn routes(ingress: &Value) -> Result<Vec<Rule>, Bad> {
     let spec = Field::root(ingress).require("spec")?;
+    let is_proxied = Notes::of(ingress).foreign_class.is_none();
+    let has_issuer = entries(&ingress["metadata"]["annotations"])
+        .any(|(key, value)| ISSUER_ANNOTATIONS.contains(&key.as_str()) && value != "false");
     let rule = |host: &str, path: &str, backend: Field<'_>| -> Result<Rule, Bad> {
         backend.allow(&["service"])?;
         let (service, covers) =
@@ -152,6 +174,8 @@ pub fn routes(ingress: &Value) -> Result<Vec<Rule>, Bad> {
         });
         Ok(Rule {
             route,
+            is_proxied,
+            has_issuer: has_issuer && !host.starts_with('*'),
             service: service.require("name")?.as_text()?.to_owned(),
             port_name: service.get("port")?.text("name")?.map(str::to_owned),
         })
@@ -179,12 +203,43 @@ pub fn routes(ingress: &Value) -> Result<Vec<Rule>, Bad> {
     Ok(all)
 }
 
-/// Names the class and the controller annotations of an Ingress, which have no effect.
-pub fn ingress_warnings(ingress: &Value) -> Vec<String> {
+pub fn class_of(ingress: &Value) -> Option<&str> {
+    let names = [
+        &ingress["metadata"]["annotations"][CLASS_ANNOTATION],
+        &ingress["spec"]["ingressClassName"],
+    ];
+    names.into_iter().filter_map(Value::as_str).find(|name| !name.is_empty())
+}
+
+/// Gives a new Ingress without a class the default one. A stored one stays with another controller
+/// until it names a class, because the built-in proxy lacks that controller's authentication.
+pub fn complete_class(ingress: &mut Value, stored: Option<&Value>, classes: &[&Value]) {
+    let default = default_class(classes, DEFAULT_CLASS_ANNOTATION)
+        .filter(|default| stored.is_none_or(|old| class_of(old) == Some(default)));
+    let class = stored.and_then(|old| Notes::of(old).foreign_class).or(default.map(str::to_owned));
+    if class.is_some() && class_of(ingress).is_none() && ingress["spec"].is_object() {
+        ingress["spec"]["ingressClassName"] = class.into();
+    }
+}
+
+/// Names what has no effect on the built-in proxy.
+pub fn ingress_warnings(ingress: &Value, has_stored_class: bool) -> Vec<String> {
     let mentions = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(*word));
     let mut warnings = Vec::new();
     for (key, _) in entries(&ingress["metadata"]["annotations"]) {
         let Some((prefix, name)) = key.split_once('/') else { continue };
+        if ISSUER_ANNOTATIONS.contains(&key.as_str()) {
+            let mut hosts = items(&ingress["spec"]["tls"])
+                .flat_map(|tls| items(&tls["hosts"]))
+                .filter_map(Value::as_str)
+                .peekable();
+            if hosts.peek().is_none() || hosts.any(|host| host.starts_with('*')) {
+                warnings.push(format!("metadata.annotations[{key}]: ACME covers only the hosts in spec.tls, and no wildcards"));
+            }
+            continue;
+        } else if has_stored_class && key == CLASS_ANNOTATION {
+            continue;
+        }
         let is_legacy =
             key.starts_with("kubernetes.io/ingress.") || key == "kubernetes.io/tls-acme";
         if is_legacy || mentions(prefix, &CONTROLLERS) || name.starts_with("auth-") {
@@ -196,8 +251,10 @@ pub fn ingress_warnings(ingress: &Value) -> Vec<String> {
             warnings.push(format!("metadata.annotations[{key}]: it has no effect{risk}"));
         }
     }
-    if ingress["spec"]["ingressClassName"].as_str().is_some_and(|class| !class.is_empty()) {
-        let why = "this field has no effect; the built-in proxy serves every Ingress";
+    if !has_stored_class
+        && ingress["spec"]["ingressClassName"].as_str().is_some_and(|class| !class.is_empty())
+    {
+        let why = "there is no such IngressClass, so the built-in proxy serves it";
         warnings.push(format!("spec.ingressClassName: {why}"));
     }
     warnings
@@ -216,10 +273,13 @@ mod tests {
             "meta.helm.sh/release-name": "web",
             "nginx.ingress.kubernetes.io/auth-type": "basic",
         });
-        let warnings = ingress_warnings(&json!({
-            "metadata": { "annotations": annotations },
-            "spec": { "ingressClassName": "nginx" },
-        }));
+        let warnings = ingress_warnings(
+            &json!({
+                "metadata": { "annotations": annotations },
+                "spec": { "ingressClassName": "nginx" },
+            }),
+            false,
+        );
         assert_eq!(warnings.len(), 2);
         assert!(warnings[0].contains("auth-type") && warnings[0].ends_with("authentication"));
     }

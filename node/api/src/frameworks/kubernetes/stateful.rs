@@ -11,8 +11,9 @@ use gossip_core::moment::WallTime;
 use serde_json::{Value, json};
 
 use super::notes::{Notes, Revision};
+use super::selector::selects;
 use super::status::{is_ready, owner_reference};
-use super::{items, meta};
+use super::{is_terminating, items, meta};
 use crate::frameworks::json::{Bad, Field};
 use crate::times::timestamp;
 
@@ -141,6 +142,10 @@ pub fn sample(set: &Value) -> Value {
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
+    Adopt {
+        name: String,
+        owner: Value,
+    },
     Create {
         ordinal: u64,
         pod: Value,
@@ -158,6 +163,10 @@ pub struct Members<'a> {
     set: &'a Value,
     /// With their status.
     pods: BTreeMap<u64, &'a Value>,
+    /// The ordinals of terminating pods, also of an earlier StatefulSet of this name.
+    stopping: BTreeSet<u64>,
+    /// The pods that have its names and labels, and no controller.
+    orphans: Vec<&'a Value>,
     revisions: Vec<Revision>,
     /// The name of the last revision.
     newest: String,
@@ -167,13 +176,23 @@ pub struct Members<'a> {
 
 impl<'a> Members<'a> {
     pub fn of(set: &'a Value, pods: &'a [Value], now: WallTime) -> Self {
-        let own = pods.iter().filter(|pod| {
-            meta(pod, "namespace") == meta(set, "namespace")
-                && owner_of(pod).is_some_and(|owner| owner["uid"] == meta(set, "uid"))
-        });
-        let pods = own
-            .filter_map(|pod| Some((meta(pod, "name").rsplit_once('-')?.1.parse().ok()?, pod)))
-            .collect();
+        let (mut own, mut stopping, mut orphans) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        for pod in pods.iter().filter(|pod| meta(pod, "namespace") == meta(set, "namespace")) {
+            let number = meta(pod, "name")
+                .strip_prefix(meta(set, "name"))
+                .and_then(|rest| rest.strip_prefix('-'));
+            let Some(ordinal) = number.and_then(|number| number.parse().ok()) else { continue };
+            if is_terminating(pod) {
+                stopping.insert(ordinal);
+            } else if owner_of(pod).is_some_and(|owner| owner["uid"] == meta(set, "uid")) {
+                own.insert(ordinal, pod);
+            } else if items(&pod["metadata"]["ownerReferences"])
+                .all(|owner| owner["controller"] != true)
+                && selects(&set["spec"]["selector"], pod)
+            {
+                orphans.push(pod);
+            }
+        }
         let revisions = Notes::revisions(set);
         Self {
             newest: revisions
@@ -184,7 +203,9 @@ impl<'a> Members<'a> {
                 .as_u64()
                 .map(|seconds| timestamp(WallTime(now.0.saturating_sub(seconds * 1000)))),
             set,
-            pods,
+            pods: own,
+            stopping,
+            orphans,
             revisions,
         }
     }
@@ -219,8 +240,16 @@ impl<'a> Members<'a> {
             .or(self.revisions.last())
     }
 
-    /// What to do now. `stopping` are the ordinals whose deleted pods still run.
-    pub fn plan(&self, stopping: &BTreeSet<u64>) -> Vec<Action> {
+    /// What to do now.
+    pub fn plan(&self) -> Vec<Action> {
+        if !self.orphans.is_empty() {
+            let adopt = |pod: &&Value| Action::Adopt {
+                name: meta(pod, "name").to_owned(),
+                owner: owner_reference(self.set),
+            };
+            return self.orphans.iter().map(adopt).collect();
+        }
+        let stopping = &self.stopping;
         let (wanted, is_parallel) =
             (ordinals(self.set), self.set["spec"]["podManagementPolicy"] == "Parallel");
         let is_down =
@@ -298,27 +327,34 @@ fn revision_of(pod: &Value) -> &str {
 mod tests {
     use super::*;
 
-    /// Each letter is a pod: `n` is new and `o` is old, in capitals if ready. `s` is stopping.
+    /// Each letter is a pod: `n` is new and `o` is old, in capitals if ready. `s` is stopping, and
+    /// `-` is an orphan.
     fn plan(replicas: u32, pods: &str) -> String {
         let set = json!({
             "kind": "StatefulSet",
             "metadata": { "name": "db", "uid": "1" },
             "spec": { "replicas": replicas, "template": {} },
         });
-        let (mut all, mut stopping) = (Vec::new(), BTreeSet::new());
+        let mut all = Vec::new();
         for (ordinal, letter) in (0..).zip(pods.chars()) {
             let mut revision = Notes::revisions(&set).remove(0);
             revision.hash.extend(letter.eq_ignore_ascii_case(&'o').then_some('x'));
             let mut pod = pod(&set, ordinal, &revision);
             let ready = json!({ "type": "Ready", "status": if letter.is_uppercase() { "True" } else { "False" } });
             pod["status"] = json!({ "phase": "Running", "conditions": [ready] });
-            if letter == 's' { _ = stopping.insert(ordinal) } else { all.push(pod) }
+            match letter {
+                's' => pod["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z".into(),
+                '-' => pod["metadata"]["ownerReferences"] = Value::Null,
+                _ => {}
+            }
+            all.push(pod);
         }
         let describe = |action| match action {
+            Action::Adopt { name, .. } => format!("={name}"),
             Action::Create { ordinal, .. } => format!("+db-{ordinal}"),
             Action::Delete { name, .. } => format!("-{name}"),
         };
-        Members::of(&set, &all, WallTime(0)).plan(&stopping).into_iter().map(describe).collect()
+        Members::of(&set, &all, WallTime(0)).plan().into_iter().map(describe).collect()
     }
 
     #[test]
@@ -332,6 +368,8 @@ mod tests {
             (1, "NNs", ""),
             (3, "OOO", "-db-2"),
             (3, "OOs", ""),
+            (3, "Ns", ""),
+            (3, "N--", "=db-1=db-2"),
             (3, "OOn", ""),
             (3, "oOn", ""),
             (3, "OON", "-db-1"),

@@ -2,12 +2,13 @@
 
 mod endpoints;
 mod events;
+mod implied;
 mod nodes;
 mod pods;
 mod revisions;
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gossip_core::id::ContentHash;
@@ -19,19 +20,18 @@ use starling_core::view::{JobState, NodeView, TaskState};
 pub use self::events::event;
 pub use self::nodes::node_change;
 pub use self::pods::placement;
-use super::admission::LOCAL_CLASS;
+
 use super::notes::{Notes, REVISION};
 use super::stateful::{self, Members};
 use super::workloads::{JOB_NAME_LABEL, translate};
 use super::{
-    COMPLETIONS_ANNOTATION, Resource, annotate, applied, budgets, items, labels, meta, pod, rbac,
-    uid_of,
+    COMPLETIONS_ANNOTATION, Resource, annotate, applied, budgets, items, labels, meta, pod,
+    storage, uid_of,
 };
 use crate::frameworks::document::Document;
 use crate::frameworks::inventory::{Instance, Workload};
 use crate::network::ServiceView;
 use crate::times::timestamp;
-use crate::volumes::replication::STORAGE_CLASS;
 
 /// A `resourceVersion` is the document's version times this, plus a hash of the whole object.
 pub const VERSION_UNIT: u64 = 1_000_000_000;
@@ -44,6 +44,8 @@ pub struct Snapshot {
     pub workloads: BTreeMap<String, Vec<Workload>>,
     /// The ConfigMaps, Secrets and claims that workloads may refer to.
     pub dependencies: Vec<Arc<Document>>,
+    /// Deleted jobs whose pods still run, with the objects that they had.
+    pub deleted: Vec<(Arc<Document>, Workload)>,
     pub nodes: Vec<NodeView>,
     pub volumes: Vec<VolumeView>,
     pub services: Vec<ServiceView>,
@@ -107,8 +109,11 @@ impl Snapshot {
 
     pub fn list(&self, resource: Resource) -> Vec<Value> {
         let pods = LazyCell::new(|| self.list(Resource::Pod));
+        let listed = self
+            .stored(resource)
+            .filter(|document| resource != Resource::Pod && !Notes::is_orphaned(&document.value));
         let mut all: Vec<_> =
-            self.stored(resource).map(|document| self.shown(resource, document, &pods)).collect();
+            listed.map(|document| self.shown(resource, document, &pods)).collect();
         let own_pods = |document: &Document| {
             self.job_of(&document.value)
                 .map(|job| pods::of_workload(&applied::of(&document.value, &job.spec), job))
@@ -122,12 +127,8 @@ impl Snapshot {
         };
         let derived: Vec<_> = match resource {
             Resource::Pod => {
-                let runs = self.runs().flat_map(|(owner, job)| pods::of_workload(&owner, job));
-                of(&[Resource::Deployment, Resource::DaemonSet, Resource::Job])
-                    .flat_map(own_pods)
-                    .chain(runs)
-                    .map(|pod| self.with_host(pod))
-                    .collect()
+                all = self.pods();
+                Vec::new()
             }
             Resource::Job => self
                 .runs()
@@ -150,8 +151,7 @@ impl Snapshot {
                     .collect()
             }
             Resource::Node => self.nodes.iter().map(nodes::node).collect(),
-            _ => self
-                .implied(resource)
+            _ => implied::of(self, resource)
                 .into_iter()
                 .filter(|implied| {
                     all.iter().all(|stored| {
@@ -169,56 +169,46 @@ impl Snapshot {
         all
     }
 
-    /// The objects that exist without being stored.
-    fn implied(&self, resource: Resource) -> Vec<Value> {
-        let object = |name: &str, namespace: Option<&str>, mut rest: Value| {
-            let (names, uid) = (
-                resource.names(),
-                uid_of(
-                    &namespace
-                        .map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}")),
-                ),
-            );
-            let metadata = json!({ "name": name, "namespace": namespace, "uid": uid });
-            json_patch::merge(
-                &mut rest,
-                &json!({ "apiVersion": names.api_version, "kind": names.kind, "metadata": metadata }),
-            );
-            rest
-        };
-        match resource {
-            Resource::Namespace => {
-                let used: std::collections::BTreeSet<_> = self
-                    .documents
-                    .iter()
-                    .map(|document| document.namespace.as_str())
-                    .chain(["default"])
-                    .collect();
-                used.into_iter()
-                    .filter(|name| !name.is_empty())
-                    .map(|name| object(name, None, json!({ "status": { "phase": "Active" } })))
-                    .collect()
-            }
-            Resource::ServiceAccount => Vec::from_iter(
-                self.namespace
-                    .as_deref()
-                    .map(|namespace| object("default", Some(namespace), json!({}))),
-            ),
-            Resource::ClusterRole => rbac::BUILT_IN
-                .into_iter()
-                .filter_map(|name| Some(object(name, None, rbac::built_in(name)?)))
-                .collect(),
-            Resource::StorageClass => [LOCAL_CLASS, STORAGE_CLASS]
-                .map(|name| {
-                    object(
-                        name,
-                        None,
-                        json!({ "provisioner": "starling", "reclaimPolicy": "Delete" }),
+    /// A pod keeps its name until it has ended. Meanwhile its successor's name has a suffix.
+    fn pods(&self) -> Vec<Value> {
+        let deleted = self.deleted.iter().map(|(owner, job)| (&**owner, job));
+        let owners = [Resource::Deployment, Resource::DaemonSet, Resource::Job]
+            .into_iter()
+            .flat_map(|resource| self.stored(resource));
+        let present = owners.filter_map(|owner| Some((owner, self.job_of(&owner.value)?)));
+        let runs = self
+            .stored(Resource::CronJob)
+            .flat_map(|owner| self.jobs_of(&owner.value).map(move |job| (owner, job)));
+        let stored = self.stored(Resource::Pod).map(|pod| self.with_status(Resource::Pod, pod));
+        let (mut all, mut names) = (Vec::from_iter(stored), BTreeSet::new());
+        for (owner, job) in deleted.chain(present).chain(runs) {
+            let own = match owner.resource() {
+                Some(Resource::Pod) => {
+                    let mut pod = applied::shown(&owner.value, Some(&job.spec));
+                    Notes::hide(&mut pod);
+                    Vec::from_iter(
+                        job.tasks.last().map(|task| pods::with_status(pod, Some((job, task)), "")),
                     )
-                })
-                .into(),
-            _ => Vec::new(),
+                }
+                Some(Resource::CronJob) => run_of(&owner.value, job)
+                    .map(|run| pods::of_workload(&run, job))
+                    .unwrap_or_default(),
+                _ => pods::of_workload(&applied::of(&owner.value, &job.spec), job),
+            };
+            // Another node may have accepted a new Pod of that name.
+            let is_replaced = owner.resource() == Some(Resource::Pod)
+                && self.documents.iter().any(|other| {
+                    other.name == owner.name && other.full_name() == owner.full_name()
+                });
+            for mut pod in own {
+                if is_replaced || !names.insert((owner.full_name(), meta(&pod, "name").to_owned()))
+                {
+                    pod["metadata"]["name"] = pod::suffixed_name(&pod).into();
+                }
+                all.push(versioned(self.with_host(pod), 1));
+            }
         }
+        all
     }
 
     /// Adds the address of its node, which is also that of a pod in the host's network.
@@ -243,7 +233,10 @@ impl Snapshot {
             meta(owner, "namespace") == meta(object, "namespace")
                 && budget.as_ref().is_some_and(|budget| budget.selector.matches(&labels(pod)))
         };
-        let own: Vec<_> = pods.iter().filter(|pod| selects(pod, pod)).collect();
+        let mut own: Vec<_> = pods.iter().filter(|pod| selects(pod, pod)).collect();
+        // A pod and its successor count as one.
+        own.sort_by_key(|pod| (pods::slot(pod), !is_ready(pod)));
+        own.dedup_by_key(|pod| pods::slot(pod));
         // A StatefulSet has no object for a pod that it is about to replace.
         let sets = self
             .stored(Resource::StatefulSet)
@@ -266,36 +259,8 @@ impl Snapshot {
     /// The Jobs that CronJobs have started.
     fn runs(&self) -> impl Iterator<Item = (Value, &Workload)> {
         self.stored(Resource::CronJob).flat_map(|document| {
-            let parent = &document.value;
-            self.jobs_of(parent).filter_map(move |job| {
-                let name = job.spec.run_of.map(|_| pod::prefix(parent, &job.spec))?;
-                let mut spec =
-                    applied::of(parent, &job.spec)["spec"]["jobTemplate"]["spec"].clone();
-                json_patch::merge(
-                    &mut spec,
-                    &json!({
-                        "selector": { "matchLabels": { JOB_NAME_LABEL: name } },
-                        "template": {
-                            "metadata": { "labels": { JOB_NAME_LABEL: name, "job-name": name } },
-                        },
-                    }),
-                );
-                let metadata = child(
-                    parent,
-                    &name,
-                    &uid_of(&job.view.id.to_string()),
-                    Some(job.view.submitted),
-                );
-                Some((
-                    json!({
-                        "apiVersion": "batch/v1",
-                        "kind": "Job",
-                        "metadata": metadata,
-                        "spec": spec,
-                    }),
-                    job,
-                ))
-            })
+            self.jobs_of(&document.value)
+                .filter_map(|job| Some((run_of(&document.value, job)?, job)))
         })
     }
 
@@ -383,6 +348,8 @@ impl Snapshot {
                 let volume =
                     self.volumes.iter().find(|it| it.name == name && it.namespace == namespace);
                 let phase = match volume.map_or(&[][..], |volume| &volume.copies) {
+                    _ if Notes::of(&document.value).share.is_some() => "Bound",
+                    _ if storage::awaits_volume(&document.value) => "Pending",
                     [] => "Pending",
                     all if all
                         .iter()
@@ -398,12 +365,19 @@ impl Snapshot {
                     "capacity": (phase == "Bound").then_some(&object["spec"]["resources"]["requests"]),
                 })
             }
+            (Resource::PersistentVolume, _) => {
+                let claims = self.stored(Resource::Claim).map(|claim| &claim.value);
+                json!({ "phase": storage::phase(&object, claims) })
+            }
             (Resource::Service, _) => {
                 if let Some(found) = self
                     .services
                     .iter()
                     .find(|it| it.selects && it.name == name && it.namespace == namespace)
-                    .filter(|_| object["spec"]["clusterIP"] != "None")
+                    .filter(|_| {
+                        object["spec"]["clusterIP"] != "None"
+                            && object["spec"]["type"] != "ExternalName"
+                    })
                 {
                     (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) =
                         (json!(found.address), json!([found.address]));
@@ -418,6 +392,20 @@ impl Snapshot {
         };
         versioned(with(object, status), document.version.counter)
     }
+}
+
+/// The Job of one run of a CronJob.
+fn run_of(parent: &Value, job: &Workload) -> Option<Value> {
+    let name = job.spec.run_of.map(|_| pod::prefix(parent, &job.spec))?;
+    let mut spec = applied::of(parent, &job.spec)["spec"]["jobTemplate"]["spec"].clone();
+    let generated = json!({
+        "selector": { "matchLabels": { JOB_NAME_LABEL: name } },
+        "template": { "metadata": { "labels": { JOB_NAME_LABEL: name, "job-name": name } } },
+    });
+    json_patch::merge(&mut spec, &generated);
+    let metadata =
+        child(parent, &name, &uid_of(&job.view.id.to_string()), Some(job.view.submitted));
+    Some(json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec }))
 }
 
 fn with(mut object: Value, status: Value) -> Value {

@@ -91,7 +91,8 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
             // Two pods must not have one identity. The rules for volumes already ensure that.
             if stateful::owner_of(object).is_some()
                 && items(&spec.value["volumes"])
-                    .all(|volume| volume["persistentVolumeClaim"].is_null())
+                    .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+                    .all(|claim| it.export_of(claim).is_some())
             {
                 it.set("on_loss", "wait");
             }

@@ -145,22 +145,25 @@ pub fn state_name(state: TaskState) -> String {
     format!("TASK_{}", json!(state).as_str().unwrap_or_default())
 }
 
-pub fn status(agent: Option<&AgentInfo>, own: &Status, is_partition_aware: bool) -> TaskStatus {
+/// Who first reports a status. The master repeats it in a reconciliation.
+pub fn reporter(own: &Status) -> Source {
     use Reason::{ContainerLaunchFailed, ContainerLimitationMemory, ExecutorTerminated};
+    match (own.state, own.reason) {
+        (TaskState::Unreachable, _) if own.uuid.is_none() => Source::Master,
+        (TaskState::Gone, _)
+        | (_, Some(ExecutorTerminated | ContainerLaunchFailed | ContainerLimitationMemory)) => {
+            Source::Agent
+        }
+        _ => Source::Executor,
+    }
+}
+
+pub fn status(agent: Option<&AgentInfo>, own: &Status, is_partition_aware: bool) -> TaskStatus {
     use TaskState::{Dropped, Gone, Lost, Unknown, Unreachable};
     let is_hidden =
         !is_partition_aware && matches!(own.state, Dropped | Gone | Unreachable | Unknown);
     let state = proto::TaskState::named(&state_name(if is_hidden { Lost } else { own.state }));
-    let by_agent = own.state == Gone
-        || matches!(
-            own.reason,
-            Some(ExecutorTerminated | ContainerLaunchFailed | ContainerLimitationMemory)
-        );
-    let source = match own.uuid {
-        None => Source::Master,
-        Some(_) if by_agent => Source::Agent,
-        Some(_) => Source::Executor,
-    };
+    let source = own.uuid.map_or(Source::Master, |_| reporter(own));
     let reason = own
         .reason
         .and_then(|reason| proto::Reason::named(&format!("REASON_{}", json!(reason).as_str()?)));

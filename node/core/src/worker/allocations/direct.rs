@@ -58,6 +58,16 @@ impl Allocations {
         }
     }
 
+    pub(crate) fn set_final_update(
+        &mut self,
+        id: &AllocationId,
+        update: Option<gossip_core::object::Blob>,
+    ) {
+        if let Some(own) = self.by_id.get_mut(id) {
+            own.final_update = update.map(Box::new);
+        }
+    }
+
     /// Changes how long the task may take to exit after its stop signal.
     pub(crate) fn set_grace(&mut self, slot: &SlotId, grace_ms: u64) {
         let own = self.by_id.values_mut().filter(|it| it.id.slot == *slot);

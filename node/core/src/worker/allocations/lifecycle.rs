@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, Record, TaskEnd};
+use gossip_core::fact::{Claim, ClaimState, Entry, Outcome, PodTimes, Record, TaskEnd};
 use gossip_core::health::{Health, HealthSpec};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{DrawId, Message};
@@ -135,6 +135,11 @@ impl Allocations {
         out: &mut Outbox,
     ) {
         self.assign_addresses(cluster, spec, claims.iter_mut().map(|(_, claim, _)| claim));
+        for (_, claim, _) in
+            claims.iter_mut().filter(|_| spec.labels.contains_key(gossip_core::spec::UID_LABEL))
+        {
+            claim.pod_times = Some(PodTimes { created: claim.since, terminating: None }.into());
+        }
         let records = claims.iter().map(|(_, claim, _)| Entry::Fact(Record::Claim(claim.clone())));
         let ticket = out.append(before.into_iter().chain(records).collect());
         let gathers =
@@ -165,6 +170,7 @@ impl Allocations {
                 unsettled: None,
                 lagging: None,
                 isolated_restart: None,
+                final_update: None,
                 ready_since: None,
                 sidecars: BTreeMap::new(),
                 pod: None,
@@ -420,6 +426,7 @@ impl Allocations {
             at: now.wall,
             restarts: it.restarts,
             containers: it.claim.containers.clone(),
+            final_update: it.final_update.clone(),
         };
         let (slot, node) = (id.slot.clone(), cx.cluster.me());
         out.push(Effect::Tell(What::Ended { slot, node, end }));
@@ -531,6 +538,7 @@ pub(super) fn fresh_claim(
         ailing: None,
         last_restart: None,
         containers: Vec::new(),
+        pod_times: None,
         address: None,
         readiness: None,
     }

@@ -87,6 +87,8 @@ impl Allocations {
             if claim.health.as_ref().is_some_and(|it| it.state == HealthState::Unhealthy) {
                 claim.health = Some(Health::starting());
             }
+            // Whether it stops is decided again.
+            claim.pod_times.iter_mut().for_each(|times| times.terminating = None);
             let lease = spec.and_then(|spec| lease_left(spec, &phase));
             let allocation = Allocation {
                 id: id.clone(),
@@ -113,6 +115,7 @@ impl Allocations {
                 unsettled: None,
                 lagging: None,
                 isolated_restart: None,
+                final_update: None,
                 ready_since: None,
                 sidecars: BTreeMap::new(),
                 pod: None,

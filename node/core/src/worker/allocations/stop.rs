@@ -8,11 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, TaskEnd};
+use gossip_core::fact::{Claim, Entry, PodTimes, Record, TaskEnd};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Message;
 use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
+use gossip_core::spec::UID_LABEL;
 
 use super::{Allocations, AllocationsContext, drain, seniority};
 use crate::cluster::Cluster;
@@ -271,6 +272,20 @@ impl Allocations {
         out: &mut Outbox,
     ) {
         let Some(it) = self.by_id.get_mut(id) else { return };
+        let is_pod = cx
+            .cluster
+            .state()
+            .spec(&it.generation.spec)
+            .is_some_and(|spec| spec.labels.contains_key(UID_LABEL));
+        // The other containers of a pod may run while its first one waits for a restart.
+        if is_pod
+            && it.stop.is_none()
+            && (it.has_task() || it.pod.as_ref().is_some_and(|pod| pod.has_tasks()))
+        {
+            let created = it.claim.pod_times.as_ref().map_or(it.claim.since, |times| times.created);
+            it.claim.pod_times = Some(PodTimes { created, terminating: Some(now.wall) }.into());
+            out.append(vec![Entry::Fact(Record::Claim(it.claim.clone()))]);
+        }
         match it.phase {
             Phase::Claiming(_) | Phase::Starting | Phase::Running(_) => {
                 self.order_stop(id, cause, out);

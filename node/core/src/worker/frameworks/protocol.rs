@@ -4,6 +4,7 @@ use crate::worker::ledger::AllocationId;
 use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
+use gossip_core::object::Blob;
 use gossip_core::resource_set::ResourceSet;
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,8 @@ pub use super::updates::Stream;
 
 /// The lowest memory limit of an executor, as in Mesos.
 pub const EXECUTOR_MEMORY_MIN: u64 = 32 << 20;
+
+const KEPT_PAYLOAD_BYTES: usize = 2048;
 
 /// Identifies one connection from a framework's gateway to this node.
 pub type Link = u64;
@@ -257,6 +260,12 @@ impl Status {
     #[must_use]
     pub fn because(self, reason: Reason, message: impl Into<String>) -> Self {
         Self { reason: Some(reason), message: Some(message.into()), ..self }
+    }
+
+    /// Its form in an outcome, which has no room for a large payload.
+    pub(super) fn for_outcome(&self) -> Option<Blob> {
+        let payload = self.payload.clone().filter(|text| text.len() <= KEPT_PAYLOAD_BYTES);
+        gossip_core::codec::to_cbor(&Self { payload, uuid: None, ..self.clone() }).ok().map(Blob)
     }
 
     /// The terminal status of a task that ended this way.

@@ -172,8 +172,10 @@ impl Frameworks {
         } else {
             TaskState::Failed
         };
-        self.streams.push(&job, stream.status(state, step.now.wall).because(reason, message));
+        let status = stream.status(state, step.now.wall).because(reason, message);
         let (id, end) = (own.id.clone(), TaskEnd::Lost { reason: "its executor ended".to_owned() });
+        step.allocations.set_final_update(&id, status.for_outcome());
+        self.streams.push(&job, status);
         step.allocations.ended(step.cx, step.now, &id, end, step.out);
     }
 
@@ -313,6 +315,7 @@ impl Frameworks {
         if state.is_terminal() {
             self.executors.forget_task(&executor, &status.task);
         }
+        let kept = state.is_terminal().then(|| status.for_outcome()).flatten();
         self.streams.push(&job, status);
         let Some(id) = step.allocation(job).map(|it| it.id.clone()) else { return };
         let end = match state {
@@ -321,6 +324,7 @@ impl Frameworks {
             _ if state.is_terminal() => TaskEnd::Exited { code: 1 },
             _ => return step.allocations.started(step.cx, step.now, &id, step.out),
         };
+        step.allocations.set_final_update(&id, kept);
         step.allocations.ended(step.cx, step.now, &id, end, step.out);
     }
 }

@@ -4,7 +4,7 @@ use gossip_core::container::ImageSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
 use starling_api::frameworks::docker::{SPEC_LABEL, user_labels};
-use starling_api::frameworks::rebase::{rebase, unpin_images, unpin_values};
+use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 
 use crate::docker::translate::{Translation, capitalize, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
@@ -142,9 +142,9 @@ pub(super) async fn update(
     let (new, warnings) = job(call, sent, Some(current)).await?;
     let old = job(call, spec_of(call, current), Some(current)).await.ok();
     let Some((old, _)) = old.filter(|_| current.labels.contains_key(SPEC_LABEL)) else {
-        return Ok((new, warnings));
+        return Ok((new, [warnings, vec![REPLACED_WHOLE.to_owned()]].concat()));
     };
-    let mut merged = rebase(&old, &new, current);
+    let mut merged = rebase(&old, &new, current)?;
     let is_scaled = old.groups.iter().zip(&new.groups).any(|(old, new)| old.count != new.count);
     if !is_scaled || !old.runs_like(&new) || old.update.anew != new.update.anew {
         unpin_images(&mut merged, &new);

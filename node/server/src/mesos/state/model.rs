@@ -67,7 +67,10 @@ fn task(snapshot: &Snapshot, view: &FrameworkTaskView) -> Value {
         "role": view.task.role,
         "state": events::state_name(view.status.state),
         "resources": summary(&view.task.resources),
-        "statuses": [events::status(agent, &view.status, true).to_json()],
+        "statuses": [merge([
+            events::status(agent, &view.status, true).to_json(),
+            json!({ "source": events::reporter(&view.status).name() }),
+        ])],
     });
     merge([details(snapshot, view), fields])
 }

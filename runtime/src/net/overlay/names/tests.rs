@@ -86,14 +86,34 @@ fn kubernetes_names_resolve_and_policies_open_them_to_other_namespaces() {
         }
         let name = Some("http".to_owned());
         let ports = vec![ServicePort { name, protocol: Protocol::Tcp, port: 80, target: 8080 }];
-        selector.selection = Some(Selection { is_headless, ports });
+        selector.selection = Some(Selection { is_headless, ports, external_name: None });
         plan.services.push(selector.into());
     }
+    for (name, target) in [
+        ("near", "front.shop.svc.cluster.local"),
+        ("far", "example.com."),
+        ("loop", "loop.shop"),
+        ("nas", "192.0.2.9"),
+    ] {
+        let mut alias = service(7, name, "shop/default", &[]);
+        alias.selection =
+            Some(Selection { external_name: Some(target.to_owned()), ..Selection::default() });
+        plan.services.push(alias.into());
+    }
+    assert_eq!(ask(plan.clone(), DB, "loop", A).split(',').count(), super::ALIASES_MAX + 1);
     let (pods, peers) = ([address(WEB)].into(), [address(STRANGER)].into());
     plan.filter.ingress.grants.push(Grant { pods, peers, ..Grant::default() });
     plan.filter.open_networks.insert("default/default".to_owned());
     for (from, name, kind, expected) in [
         (DB, "pod-1.each", A, WEB),
+        (DB, "near", A, "front.shop.svc.cluster.local.,10.76.0.9"),
+        (DB, "far", A, "forward"),
+        (DB, "far", RecordType::CNAME, "example.com."),
+        (DB, "nas", A, "192.0.2.9"),
+        (STRANGER, "nas.shop.svc.cluster.local", A, "NXDomain"),
+        (DB, "kube-dns.kube-system.svc.cluster.local", A, "169.254.1.1"),
+        (DB, "10-64-4-1.shop.pod.cluster.local", A, "10.64.4.1"),
+        (DB, "web.shop.pod.cluster.local", A, "NXDomain"),
         (DB, "pod-1.each.shop.svc.cluster.local", A, WEB),
         (DB, "pod-2.each.shop.svc.cluster.local", A, "NXDomain"),
         (DB, "_http._tcp.each", SRV, "0 1 8080 pod-1.each.shop.svc.cluster.local."),

@@ -1,14 +1,12 @@
 //! Translates a container's volume mounts.
 
-use gossip_core::container::{
-    MountOptions, MountSpec, Provided, ProvidedMount, Share, ShareKind, normalize_path,
-};
+use gossip_core::container::{MountOptions, MountSpec, Provided, ProvidedMount, normalize_path};
 use gossip_core::pod::FileMount;
 
 use super::{files, quantity};
 use crate::frameworks::json::{Bad, Field, items};
-use crate::frameworks::kubernetes::Resource;
 use crate::frameworks::kubernetes::pod::Translation;
+use crate::frameworks::kubernetes::storage::Export;
 
 #[derive(Debug, Default)]
 pub(super) struct Storage {
@@ -71,39 +69,33 @@ impl Storage {
             self.files.push(FileMount { target, files });
             return Ok(());
         }
-        if let Some(claim) = volume.get("persistentVolumeClaim")?.text("claimName")? {
-            context.require(Resource::Claim, claim);
-            // Filling a new volume from the image would undo its group.
-            let options = MountOptions {
-                no_copy: !pod.value["securityContext"]["fsGroup"].is_null(),
-                ..options
-            };
-            let read_only = read_only || volume.value["persistentVolumeClaim"]["readOnly"] == true;
+        let claim = volume.get("persistentVolumeClaim")?.text("claimName")?;
+        let read_only = read_only || volume.value["persistentVolumeClaim"]["readOnly"] == true;
+        let export = match claim {
+            Some(claim) => {
+                context.require_claim(claim);
+                context.export_of(claim)
+            }
+            None => Some(volume.get("nfs")?)
+                .filter(Field::is_set)
+                .map(|nfs| Export::parse(&nfs, String::new()))
+                .transpose()?,
+        };
+        // Unlike Docker, Kubernetes fills no volume from the image.
+        let unfilled = MountOptions { no_copy: true, ..options };
+        if let Some(export) = export {
+            self.mounts.push(MountSpec::Share {
+                share: export.share,
+                target,
+                read_only: read_only || export.read_only,
+                options: unfilled,
+            });
+        } else if let Some(claim) = claim {
             self.mounts.push(MountSpec::Volume {
                 name: claim.to_owned(),
                 target,
                 read_only,
-                options,
-            });
-        } else if volume.get("nfs")?.is_set() {
-            let nfs = volume.get("nfs")?;
-            nfs.allow(&["server", "path", "readOnly"])?;
-            let (server, path) =
-                (nfs.text("server")?.unwrap_or_default(), nfs.text("path")?.unwrap_or_default());
-            let device = if server.parse::<std::net::Ipv6Addr>().is_ok() {
-                format!("[{server}]:{path}")
-            } else {
-                format!("{server}:{path}")
-            };
-            let share = Share { kind: ShareKind::Nfs, device, options: String::new() };
-            share
-                .server()
-                .map_err(|_docker_terms| nfs.invalid("it needs a server and an absolute path"))?;
-            self.mounts.push(MountSpec::Share {
-                share,
-                target,
-                read_only: read_only || nfs.value["readOnly"] == true,
-                options,
+                options: unfilled,
             });
         } else if let Some(path) = volume.get("hostPath")?.text("path")? {
             if volume.value["hostPath"]["type"] == "FileOrCreate" {

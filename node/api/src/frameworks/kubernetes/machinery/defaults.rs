@@ -95,6 +95,9 @@ fn constants(type_name: &str) -> Value {
         "ObjectFieldSelector" => json!({ "apiVersion": "v1" }),
         "PersistentVolumeClaimSpec" => json!({ "volumeMode": "Filesystem" }),
         "PersistentVolumeClaimStatus" => json!({ "phase": "Pending" }),
+        "PersistentVolumeSpec" => {
+            json!({ "volumeMode": "Filesystem", "persistentVolumeReclaimPolicy": "Retain" })
+        }
         "Pod" => json!({ "spec": { "enableServiceLinks": true } }),
         "PodSpec" => json!({
             "dnsPolicy": "ClusterFirst",

@@ -80,6 +80,8 @@ fn immutable(resource: Resource, new: &Place<'_>, mut old: Value) -> Result<(), 
     let paths = match resource {
         Resource::ConfigMap | Resource::Secret if is_frozen => "type immutable data binaryData",
         Resource::Secret => "type",
+        Resource::IngressClass => "spec.controller",
+        Resource::PersistentVolume => "spec.nfs spec.mountOptions",
         Resource::ClusterRoleBinding | Resource::RoleBinding => "roleRef",
         Resource::StorageClass => "provisioner parameters reclaimPolicy volumeBindingMode",
         Resource::DaemonSet | Resource::Deployment => "spec.selector",

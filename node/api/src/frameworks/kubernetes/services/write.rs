@@ -13,7 +13,8 @@ use crate::frameworks::kubernetes::meta;
 const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
+    "externalName",
     "selector",
     "ports",
     "type",
@@ -122,7 +123,7 @@ fn check_choice(parent: &Field<'_>, name: &str, values: &[&str]) -> Result<(), B
 }
 
 fn check_fields(spec: &Field<'_>) -> Result<Vec<String>, Bad> {
-    check_choice(spec, "type", &["ClusterIP", "NodePort", "LoadBalancer"])?;
+    check_choice(spec, "type", &["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"])?;
     check_choice(spec, "ipFamilyPolicy", &["SingleStack", "PreferDualStack"])?;
     let fixed = FIXED_FIELDS.map(|(name, _)| name);
     spec.allow(&[&FIELDS[..], &fixed[..], &IGNORED_FIELDS[..]].concat())?;
@@ -141,7 +142,14 @@ fn check_fields(spec: &Field<'_>) -> Result<Vec<String>, Bad> {
             warnings.push(format!("spec.{name}: this field has no effect"));
         }
     }
-    if entries(&spec.value["selector"]).next().is_none() {
+    let name = spec.get("externalName")?;
+    if spec.value["type"] == "ExternalName" {
+        let text = name.value.as_str().unwrap_or_default();
+        gossip_core::container::check_dns_name(text.strip_suffix('.').unwrap_or(text))
+            .map_err(|why| name.invalid(why))?;
+    } else if name.is_set() {
+        warnings.push(name.invalid("it has no effect without the type ExternalName").to_string());
+    } else if entries(&spec.value["selector"]).next().is_none() {
         warnings.push("spec.selector: a Service without a selector has no endpoints".to_owned());
     }
     Ok(warnings)
@@ -152,8 +160,8 @@ fn is_headless(spec: &Field<'_>, old: Option<&Value>) -> Result<bool, Bad> {
     let (field, listed) = (spec.get("clusterIP")?, spec.texts("clusterIPs")?);
     let given = spec.text("clusterIP")?.filter(|address| !address.is_empty());
     let address = match old {
-        Some(old) => old["clusterIP"].as_str(),
-        None => given.filter(|address| *address == "None"),
+        Some(old) if old["type"] != "ExternalName" => old["clusterIP"].as_str(),
+        _ => given.filter(|address| *address == "None"),
     };
     if listed.iter().map(String::as_str).chain(given).any(|asked| Some(asked) != address) {
         return Err(field.invalid(match old {
@@ -161,7 +169,7 @@ fn is_headless(spec: &Field<'_>, old: Option<&Value>) -> Result<bool, Bad> {
             None => "the address cannot be chosen; remove it, or use None",
         }));
     }
-    Ok(address == Some("None"))
+    Ok(address == Some("None") && spec.value["type"] != "ExternalName")
 }
 
 fn check_ports(spec: &Field<'_>) -> Result<(), Bad> {

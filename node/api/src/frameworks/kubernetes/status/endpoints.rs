@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{child, is_ready};
-use crate::frameworks::kubernetes::{Resource, entries, items, labels, meta, uid_of};
+use crate::frameworks::kubernetes::{
+    Resource, entries, is_terminating, items, labels, meta, uid_of,
+};
 
 pub(super) fn of(resource: Resource, service: &Value, pods: &[Value]) -> Value {
     let (spec, name, namespace) =
@@ -11,6 +13,7 @@ pub(super) fn of(resource: Resource, service: &Value, pods: &[Value]) -> Value {
     let is_selected = |pod: &&Value| {
         meta(pod, "namespace") == namespace
             && pod["status"]["podIP"].is_string()
+            && !is_terminating(pod)
             && entries(&spec["selector"]).next().is_some()
             && entries(&spec["selector"])
                 .all(|(key, value)| pod["metadata"]["labels"][key] == *value)

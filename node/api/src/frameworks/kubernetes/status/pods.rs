@@ -14,19 +14,26 @@ use super::{child, condition, revisions};
 use crate::frameworks::inventory::{Instance, Workload};
 use crate::frameworks::kubernetes::notes::template_hash;
 use crate::frameworks::kubernetes::workloads::template;
-use crate::frameworks::kubernetes::{TASK_ANNOTATION, applied, entries, items, pod};
+use crate::frameworks::kubernetes::{TASK_ANNOTATION, applied, entries, items, meta, pod};
 use crate::times::timestamp;
 
-/// One pod for each replica, named `OWNER-INDEX`.
+/// One pod for each task, named `OWNER-INDEX`. The oldest of a slot comes first.
 pub(super) fn of_workload(owner: &Value, job: &Workload) -> Vec<Value> {
     let is_service = job.spec.kind == JobKind::Service;
     let tasks = job.tasks.iter().filter(|task| {
         !((is_service && task.view.ended) || (job.spec.global && task.view.node.is_none()))
     });
-    let newest: BTreeMap<_, _> = tasks.map(|task| (task.view.slot.index, task)).collect();
+    let mut slots = BTreeMap::<_, Vec<&Instance>>::new();
+    tasks.for_each(|task| slots.entry(task.view.slot.index).or_default().push(task));
+    for slot in slots.values_mut() {
+        // A lost pod is listed until it has a replacement.
+        let last = slot.last().copied();
+        slot.retain(|task| task.view.state != TaskState::Lost);
+        slot.extend(last.filter(|_| slot.is_empty()));
+    }
     let hash_of = |owner: &Value| (owner["kind"] == "Deployment").then(|| template_hash(owner));
     let (prefix, hash) = (pod::prefix(owner, &job.spec), hash_of(owner));
-    let one = |(index, task): (u32, &Instance)| {
+    let one = |task: &Instance| {
         let older = task.older.as_ref().map(|older| applied::of(owner, older));
         let (owner, hash) =
             (older.as_ref().unwrap_or(owner), older.as_ref().map_or(hash.clone(), hash_of));
@@ -37,10 +44,10 @@ pub(super) fn of_workload(owner: &Value, job: &Workload) -> Vec<Value> {
             if is_released { task.view.restarts } else { 0 },
         );
         let replica_set = hash.as_ref().map(|hash| revisions::identity(owner, hash));
-        let created = if is_service { task.view.since } else { job.view.submitted };
+        let created = if is_service { task.created } else { job.view.submitted };
         let mut metadata = child(
             replica_set.as_ref().unwrap_or(owner),
-            &format!("{prefix}-{index}"),
+            &format!("{prefix}-{}", task.view.slot.index),
             &uid,
             Some(created),
         );
@@ -60,7 +67,7 @@ pub(super) fn of_workload(owner: &Value, job: &Workload) -> Vec<Value> {
         });
         with_status(object, Some((job, task)), "")
     };
-    newest.into_iter().map(one).collect()
+    slots.into_values().flatten().map(one).collect()
 }
 
 fn waiting(reason: &str, message: &str) -> Value {
@@ -286,8 +293,16 @@ pub(super) fn with_status(
     }
     let address = task.and_then(|task| task.address);
     let annotations = task.map_or(json!({}), |task| json!({ TASK_ANNOTATION: placement(task) }));
+    let grace = spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(0);
+    let deadline = task
+        .and_then(|task| task.terminating)
+        .map(|since| WallTime(since.0.saturating_add(grace.saturating_mul(1000))));
     let patch = json!({
-        "metadata": { "annotations": annotations },
+        "metadata": {
+            "annotations": annotations,
+            "deletionTimestamp": deadline.map(timestamp),
+            "deletionGracePeriodSeconds": deadline.map(|_| grace),
+        },
         "spec": { "nodeName": node.or(spec["nodeName"].as_str()) },
         "status": {
             "phase": if phase == "Running" && !is_initialized { "Pending" } else { phase },
@@ -306,6 +321,12 @@ pub(super) fn with_status(
     });
     json_patch::merge(&mut object, &patch);
     object
+}
+
+/// What a pod shares with its successor.
+pub(super) fn slot(pod: &Value) -> &str {
+    let task = pod["metadata"]["annotations"][TASK_ANNOTATION].as_str();
+    task.and_then(|task| task.split('@').next()).unwrap_or(meta(pod, "uid"))
 }
 
 /// Names this task alone, and not those that have its slot before or after it.
