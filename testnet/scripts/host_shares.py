@@ -15,13 +15,14 @@ from .host_disk import ADDRESS
 from .host_guest import Guest
 from .host_unit import BUSYBOX, START_TIMEOUT, Scenario, Step, eventually, restart_agent
 from .kubernetes.install import install_kubectl
-from .kubernetes.kubectl import IDLE, IMAGE, PORT
-from .shares.share import PASSWORD, Share, nfs_pod
+from .kubernetes.kubectl import IDLE, IMAGE, PORT, as_list
+from .shares.share import PASSWORD, Share, claim_pod, nfs_pod, persistent_volume, share_claim
 
 SOCKET = "/run/engine.sock"
 DOCKER = f"DOCKER_HOST=unix://{SOCKET} docker"
 REFERENCE = "DOCKER_HOST=unix:///run/docker.sock docker"
 KUBECTL = "KUBECONFIG=/root/kubeconfig kubectl"
+DEPLOYER = "KUBECONFIG=/root/deployer kubectl"
 SERVER_NAME = "files.test"
 USER = "1234:5678"
 
@@ -94,6 +95,7 @@ def scenario() -> Scenario:
         "SMB's uid option works as under Docker": partial(compare, protocol=smb_for_user),
         "pods write to NFS as their users": check_pods,
         "pods cannot write to read-only NFS": check_read_only_pods,
+        "a deployer uses NFS through claims, whose deletion keeps the data": check_claims,
         "a task with a wrong SMB password waits": check_wrong_password,
     }
     for name, protocol, server in (("NFS", nfs4, "nfs-server"), ("SMB", smb, "smbd")):
@@ -179,6 +181,21 @@ def check_read_only_pods(guest: Guest) -> None:
         expect_writes(guest, directory, 0)
 
 
+def check_claims(guest: Guest) -> None:
+    guest.run("starling kubeconfig >/root/deployer")
+    with served_directory(guest) as directory:
+        source: Json = {"server": SERVER_NAME, "path": f"/srv/{directory}"}
+        writer = persistent_volume("writer", source, mountOptions=["nfsvers=4.1"])
+        writer["spec"]["persistentVolumeReclaimPolicy"] = "Delete"
+        create(guest, KUBECTL, writer, persistent_volume("reader", source | {"readOnly": True}))
+        scripts = {"reader": EXPECT_READ_ONLY, "writer": f"grep vers=4.1 /proc/mounts; {WRITE}"}
+        create(guest, DEPLOYER, *(share_claim(name, volumeName=name) for name in scripts))
+        for name, script in scripts.items():
+            run_pod(guest, claim_pod(name, script, name), DEPLOYER)
+        guest.run(f"{DEPLOYER} delete pod,pvc reader writer; {KUBECTL} delete pv --all")
+        expect_writes(guest, directory, 1)
+
+
 def check_waiting(guest: Guest, protocol: Protocol, server: str) -> None:
     with served_directory(guest) as directory, stopped(guest, server):
         # It has no restart policy, so a failed start would be final.
@@ -251,13 +268,18 @@ def stopped(guest: Guest, server: str) -> Iterator[None]:
         guest.run(f"systemctl start {server}")
 
 
-def run_pod(guest: Guest, pod: Json) -> None:
+def create(guest: Guest, kubectl: str, *objects: Json) -> None:
+    guest.write("/tmp/objects.json", as_list(*objects))
+    guest.run(f"{kubectl} create --validate=false -f /tmp/objects.json")
+
+
+def run_pod(guest: Guest, pod: Json, kubectl: str = KUBECTL) -> None:
     def final_phase() -> str | None:
         phase = guest.output(f"{KUBECTL} get -f /tmp/pod.json -o jsonpath={{.status.phase}}")
         return phase if phase in ("Succeeded", "Failed") else None
 
     guest.write("/tmp/pod.json", json.dumps(pod))
-    guest.run(f"{KUBECTL} create --validate=false -f /tmp/pod.json")
+    guest.run(f"{kubectl} create --validate=false -f /tmp/pod.json")
     phase = wait_until("the pod to end", final_phase, START_TIMEOUT, interval=2)
     expect(f"phase of {pod['metadata']['name']}", phase, "Succeeded")
 

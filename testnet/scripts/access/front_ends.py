@@ -17,6 +17,7 @@ from ..network.lab import background
 from .lab import IDLE_COMMAND, Lab, expect_error
 
 CODES = {403: "forbidden", 409: "port_taken"}
+KUBERNETES_ONLY = ("node_port", "ingress_class", "issuer", "pull_secret")
 
 
 @dataclass(frozen=True)
@@ -35,6 +36,10 @@ class Workload:
     node_port: int = 0
     protocol: str = "tcp"
     route: str = ""
+    ingress_class: str = ""
+    # The value of cert-manager's annotation.
+    issuer: str = ""
+    pull_secret: str = ""
     process: bool = False
     user: str = ""
 
@@ -107,7 +112,7 @@ def _reply(result: Result, errors: list[str]) -> Reply:
 
 class FrontEnd(ABC):
     # The fields of a workload that it cannot express.
-    lacks: tuple[str, ...] = ("node_port",)
+    lacks: tuple[str, ...] = KUBERNETES_ONLY
 
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
@@ -182,12 +187,8 @@ class Kubernetes(FrontEnd):
             port = {"port": workload.ingress_port, "targetPort": 80}
             return self.caller.create(_service(name, "LoadBalancer", port | protocol))
         if workload.route:
-            host, _, path = workload.route.partition("/")
-            backend = {"service": {"name": name, "port": {"number": 80}}}
-            paths = [{"path": f"/{path}", "pathType": "Prefix", "backend": backend}]
-            rule = {"http": {"paths": paths}} | ({} if host == "*" else {"host": host})
-            ingress = manifest("Ingress", name, spec={"rules": [rule]})
-            return self.caller.create(_service(name, "ClusterIP", {"port": 80}), ingress)
+            service = _service(name, "ClusterIP", {"port": 80})
+            return self.caller.create(service, _ingress_of(name, workload))
         container: Json = {"image": workload.image}
         spec: Json = {"hostNetwork": workload.host_network}
         if workload.memory_limit:
@@ -198,12 +199,37 @@ class Kubernetes(FrontEnd):
             container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
             claim = {"claimName": workload.volume}
             spec["volumes"] = [{"name": "data", "persistentVolumeClaim": claim}]
+        if workload.pull_secret:
+            spec["imagePullSecrets"] = [{"name": workload.pull_secret}]
         return self.caller.create(pod(name, IDLE, container, **spec))
 
 
 def claim(name: str) -> Json:
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
     return manifest("PersistentVolumeClaim", name, spec=spec)
+
+
+def ingress(
+    name: str, services: dict[str, str], annotations: Json | None = None, **spec: object
+) -> Json:
+    """`services` has the backend of each `HOST[/PATH]`."""
+    rules = []
+    for route, service in services.items():
+        host, _, path = route.partition("/")
+        backend = {"service": {"name": service, "port": {"number": 80}}}
+        paths = [{"path": f"/{path}", "pathType": "Prefix", "backend": backend}]
+        rules.append({"http": {"paths": paths}} | ({} if host == "*" else {"host": host}))
+    metadata = {"name": name, "annotations": annotations or {}}
+    return manifest("Ingress", name, metadata=metadata, spec={"rules": rules, **spec})
+
+
+def _ingress_of(name: str, workload: Workload) -> Json:
+    spec: Json = {"ingressClassName": workload.ingress_class} if workload.ingress_class else {}
+    annotations = {}
+    if workload.issuer:
+        annotations["cert-manager.io/issuer"] = workload.issuer
+        spec["tls"] = [{"hosts": [workload.route.partition("/")[0]], "secretName": name}]
+    return ingress(name, {workload.route: name}, annotations, **spec)
 
 
 def _service(name: str, kind: str, port: object) -> Json:
@@ -231,7 +257,7 @@ class Marathon(FrontEnd):
 
 
 class Mesos(FrontEnd):
-    lacks = ("node_port", "memory_limit")
+    lacks = (*KUBERNETES_ONLY, "memory_limit")
 
     @cached_property
     def _framework(self) -> Raw:
@@ -259,7 +285,7 @@ class Mesos(FrontEnd):
 
 
 class Docker(FrontEnd):
-    lacks = ("node_port", "route", "process")
+    lacks = (*KUBERNETES_ONLY, "route", "process")
 
     def submit(self, name: str, workload: Workload) -> Reply:
         flags = [f"--{flag}={text}" for flag, text in workload.flags().items()]

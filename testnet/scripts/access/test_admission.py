@@ -4,17 +4,31 @@ The namespace `team` has no policy, and `listed` has lists. `default` is the res
 an admin cannot choose another namespace in Marathon or Mesos.
 """
 
+import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 
 import pytest
 
 from ..common import Failure, expect, run, wait_until
-from ..frameworks.wire import request
-from ..kubernetes.kubectl import IMAGE
+from ..common.hosts import GATEWAY
+from ..frameworks.wire import Json, request
+from ..kubernetes.kubectl import DEFAULT_CLASS, IMAGE, as_list, manifest, pod
+from ..network.lab import ACME_DIRECTORY
+from ..shares.share import nfs_pod, persistent_volume, share_claim
 from ..volumes.steps import eventually
-from .front_ends import FRONT_ENDS, Caller, Docker, FrontEnd, Jobs, Kubernetes, Workload, claim
+from .front_ends import (
+    FRONT_ENDS,
+    Caller,
+    Docker,
+    FrontEnd,
+    Jobs,
+    Kubernetes,
+    Workload,
+    claim,
+    ingress,
+)
 from .lab import Lab, expect_success
 
 PORT_FORMS = ["plain_port", "ingress_port", "node_port"]
@@ -25,6 +39,7 @@ LISTED_PORTS = range(31500, 31600)
 LISTED_IMAGE = "registry.test/team/app:1"
 UNLISTED_IMAGES = ["registry.test/team2/app:1", "other.test/team/app:1", "someone/app:1"]
 LOCAL_IMAGE = "localhost/app:1"
+EXPORT = {"server": GATEWAY, "path": "/exported"}
 
 numbers = count()
 free_ports = count(31100)
@@ -40,8 +55,8 @@ class Row:
     refused: list[Workload]
 
 
-def routes(*hosts: str) -> list[Workload]:
-    return [Workload(route=host) for host in hosts]
+def routes(*hosts: str, **fields: str) -> list[Workload]:
+    return [Workload(route=host, **fields) for host in hosts]
 
 
 def shared_things(label: str) -> Iterator[Row]:
@@ -86,13 +101,38 @@ def policy_rules(label: str) -> Iterator[Row]:
     yield Row("listed_users", "listed", 403, users[0], users[1:])
 
 
+def kubernetes_fields(_label: str) -> Iterator[Row]:
+    allowed, *refused = routes("a.example", "www.a.example", "*", ingress_class="foreign")
+    yield Row("listed_ingress_class", "listed", 403, allowed, refused)
+    allowed, *refused = routes("a.example", "www.a.example", issuer="any")
+    yield Row("listed_issuer", "listed", 403, allowed, refused)
+    own, guarded, taken = routes("issued.test", "guarded.test/a", "www.blog.test", issuer="any")
+    yield Row("issuer_path", "team", 403, own, [guarded])
+    yield Row("issuer_host", "team", 409, own, [taken])
+    private = Workload(image=LISTED_IMAGE, pull_secret="login")
+    unlisted = replace(private, image=UNLISTED_IMAGES[0])
+    yield Row("listed_pull_secret", "listed", 403, private, [unlisted])
+
+
 def table() -> Iterator[object]:
-    for rows in (shared_things, policy_rules):
+    for rows in (shared_things, policy_rules, kubernetes_fields):
         for kind in FRONT_ENDS:
             label = kind.__name__.lower()
             for row in rows(label):
                 if kind.expresses(row.allowed):
                     yield pytest.param(kind, row, id=f"{row.name}-{label}")
+
+
+def ingress_class(name: str) -> Json:
+    spec = {"controller": "example.test/proxy"}
+    return manifest("IngressClass", name, apiVersion="networking.k8s.io/v1", spec=spec)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _ingress_settings(lab: Lab) -> None:
+    # No row may reach the default directory.
+    lab.cli("network", "configure", "--acme-directory", ACME_DIRECTORY)
+    lab.kubectl(lab.token, "default").apply(ingress_class("foreign"))
 
 
 @pytest.fixture(scope="module")
@@ -227,3 +267,85 @@ def test_connecting_a_running_container(team: Caller) -> None:
     expect_success("the container", Docker(team).submit("allowed", Workload()))
     expect_success("the control", team.docker("network", "connect", "own", "allowed"))
     team.docker("network", "connect", "guarded", "allowed").expect("connecting", 403)
+
+
+STORAGE_CLASS = manifest("StorageClass", "fast", provisioner="any")
+# The collection, an object, and whether a deployer without a namespace may write it.
+CLUSTER_OBJECTS = {
+    "volume": ("/api/v1/persistentvolumes", persistent_volume("nas", EXPORT), False),
+    "ingress_class": ("/apis/networking.k8s.io/v1/ingressclasses", ingress_class("edge"), True),
+    "storage_class": ("/apis/storage.k8s.io/v1/storageclasses", STORAGE_CLASS, True),
+}
+
+
+@pytest.mark.parametrize("name", CLUSTER_OBJECTS)
+def test_objects_without_a_namespace(lab: Lab, name: str) -> None:
+    collection, body, for_deployers = CLUSTER_OBJECTS[name]
+    *refused, allowed = [lab.team, lab.token, *([] if for_deployers else [lab.admin_token])]
+    path = f"{collection}/{body['metadata']['name']}"
+    for token in refused:
+        reply = lab.api(token, "POST /v1/apply", {"file": json.dumps(body)})
+        [item] = [json.loads(reply.text)] if reply.status == 403 else reply.json()["items"]
+        expect("the error of /v1/apply", item["error"]["code"], "forbidden")
+    send = lab.kubectl(allowed, "team").request
+    changed = body | {"metadata": body["metadata"] | {"labels": {}}}
+    for call in [("POST", collection, body), ("PUT", path, changed), ("DELETE", path)]:
+        for token in refused:
+            send(*call, token=token).expect(call[0], 403)
+        expect_success(f"the control of {call[0]}", send(*call))
+
+
+def test_default_storage_class(lab: Lab, team: Caller) -> None:
+    annotate = ["annotate", "--overwrite", "storageclass/replicated"]
+    team.kubectl(*annotate, f"{DEFAULT_CLASS}=true").expect("a limited token's change", 403)
+    deployer = lab.kubectl(lab.token, "team")
+    deployer(*annotate, f"{DEFAULT_CLASS}=true")
+    lab.cleanup.callback(deployer, *annotate, f"{DEFAULT_CLASS}=false")
+    path = "/api/v1/namespaces/team/persistentvolumeclaims?dryRun=All"
+    reply = deployer.request("POST", path, claim("new"), team.token).expect("the team's claim", 201)
+    expect("its class", json.loads(reply.text)["spec"]["storageClassName"], "replicated")
+
+
+def test_limited_token_binds_only_a_reserved_volume(lab: Lab, team: Caller) -> None:
+    admin = lab.kubectl(lab.admin_token, "team")
+
+    def volume(name: str, **spec: object) -> Json:
+        return persistent_volume(name, EXPORT | {"path": f"/{name}", "readOnly": True}, **spec)
+
+    admin.apply(
+        volume("free"),
+        volume("ours", claimRef={"namespace": "team", "name": "ours"}),
+        volume("theirs", claimRef={"namespace": "other", "name": "theirs"}),
+    )
+    claims = [share_claim(name, volumeName=name) for name in ("free", "later", "ours", "theirs")]
+    claims.append(share_claim("selecting", selector={"matchLabels": {"app": "free"}}))
+    expect_success("the claims", team.create(*claims))
+    # An admin's write must not lend its rights to a claim that waits.
+    admin.apply(volume("later"))
+    listed = json.loads(admin("get", "-f-", "-ojson", stdin=as_list(*claims)))["items"]
+    bound = [item["metadata"]["name"] for item in listed if item["status"]["phase"] == "Bound"]
+    expect("bound claims", bound, ["ours"])
+
+    submit(Kubernetes(team), Workload(volume="ours"))
+    # The reserved volume is read-only, and these mounts are not.
+    for path in ("/free", "/theirs", "/ours"):
+        team.create(nfs_pod("refused", "true", EXPORT | {"path": path})).expect(path, 403)
+
+
+def test_external_name_is_no_ingress_backend(lab: Lab, team: Caller) -> None:
+    """The proxy would otherwise publish any address that a node can reach."""
+
+    def status(host: str) -> int:
+        return request(lab.first.address, "GET", "/group", None, {"Host": host}).status
+
+    spec = {"selector": {"app": "allowed-site"}, "ports": [{"port": 80}]}
+    alias = {"type": "ExternalName", "externalName": "direct.team.svc.cluster.local"}
+    reply = team.create(
+        pod("allowed-site", "exec httpd -f -h /etc", terminationGracePeriodSeconds=0),
+        manifest("Service", "direct", spec=spec),
+        manifest("Service", "alias", spec=alias | {"ports": spec["ports"]}),
+        ingress("both", {"direct.test": "direct", "alias.test": "alias"}),
+    )
+    expect_success("the objects", reply)
+    eventually("the control", lambda: status("direct.test"), 200)
+    assert status("alias.test") in (404, 503)

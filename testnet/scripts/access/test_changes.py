@@ -35,10 +35,13 @@ def test_service_and_ingress_of_an_admin_only_deployment(lab: Lab, team: Caller)
     lab.kubectl(lab.admin_token, "team").apply(*objects)
     expect_success("the control", team.create(service("own", {"a": "b"}), ingress("own", "own")))
     patch = json.dumps({"spec": {"selector": {"a": "b"}}})
+    external = json.dumps({"spec": {"type": "ExternalName", "externalName": "outside.test"}})
+    expect_success("an ExternalName", team.kubectl("patch", "service", "own", "-p", external))
     twin = manifest("Pod", "twin", spec=template("twin", IDLE)["spec"])
     twin["metadata"]["labels"] = labels
     refused = {
         "another selector": team.kubectl("patch", "service", "admin", "-p", patch),
+        "an ExternalName": team.kubectl("patch", "service", "admin", "-p", external),
         "deleting the Ingress": team.kubectl("delete", "ingress", "admin"),
         "a second Service": team.create(service("second", labels)),
         "a second Ingress": team.create(ingress("second", "admin")),

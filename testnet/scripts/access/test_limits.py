@@ -19,9 +19,19 @@ from ..cluster import DOCKER_SOCKET
 from ..common import Failure, expect, run, wait_until
 from ..common.hosts import GATEWAY
 from ..frameworks.framework import Raw
+from ..frameworks.mesos_api.protobuf import encode_call
 from ..frameworks.messages import launch, resources, task, value
-from ..frameworks.wire import JSON_TYPE, SCHEDULER, TIMEOUT, Reply, bearer
-from .bodies import EXPANDING, FILES, MARGIN, SHAPES, Limits, chunked, wide_file
+from ..frameworks.wire import JSON_TYPE, SCHEDULER, TIMEOUT, Json, Reply, bearer
+from .bodies import (
+    EXPANDING,
+    FILES,
+    MARGIN,
+    SHAPES,
+    SMALL_OBJECT_VALUES,
+    Limits,
+    chunked,
+    wide_file,
+)
 from .lab import Lab, connect, expect_error, kubernetes_address, read_reply, request_head
 
 CLIENTS = 20
@@ -30,7 +40,15 @@ MEMORY_MIB = 256
 KILL_MIB = 1024
 ORDINARY = Limits(1 << 20, 100_000)
 APPLY = Limits(16 << 20, 600_000)
+KUBERNETES = Limits(3 << 20, 100_000)
+# The values of each task, of each operation, and of the rest of a call.
 MESOS = Limits(8 << 20, 400_000)
+CALL_VALUES = 2_000_000
+TASKS_MAX = 10_000
+# With commands of this size, the most tasks almost fill a call.
+COMMAND_BYTES = {"json": 420, "x-protobuf": 660}
+# Seconds. A debug build on a busy machine decodes the largest calls slowly.
+REPLY_TIMEOUT = 300
 CHUNKED = {"Transfer-Encoding": "chunked"}
 CLIENT_CONNECTIONS = 1024
 OTHER_CLIENT = "192.0.2.253"
@@ -57,7 +75,7 @@ ENDPOINTS = {
     "https-jobs": Endpoint("https", "/v1/jobs", ORDINARY),
     "mesos": Endpoint("mesos", SCHEDULER, MESOS),
     "executor": Endpoint("executor", "/api/v1/executor", MESOS),
-    "kubernetes": Endpoint("kubernetes", "/api/v1/namespaces/team/pods", ORDINARY),
+    "kubernetes": Endpoint("kubernetes", "/api/v1/namespaces/team/pods", KUBERNETES),
     "marathon": Endpoint("marathon", "/v2/apps", ORDINARY),
     "docker": Endpoint("docker", "/containers/create", ORDINARY),
 }
@@ -94,6 +112,7 @@ class Client:
     def post(self, data: bytes, framing: dict[str, str] | None = None) -> Reply:
         headers = JSON_TYPE | bearer(self.token) | (framing or {"Content-Length": str(len(data))})
         with connect(self.node, self.address) as connection:
+            connection.settimeout(REPLY_TIMEOUT)
             connection.sendall(request_head(f"POST {self.endpoint.path}", headers))
             # A server may answer and close before it has read the body.
             with suppress(OSError):
@@ -166,17 +185,62 @@ def test_wide_file(lab: Lab, syntax: str, size: int) -> None:
     assert statuses and statuses <= {400, 413, 422}
 
 
-@pytest.mark.breadth
-def test_largest_valid_launches(lab: Lab) -> None:
-    """Each task becomes a job before its node finds that the offer is too small for it."""
-    framework = Raw(lab, lab.first, lab.team)
-    offer = framework.offer(lab.first)
-    tasks = [task(f"t{index}", "x" * 1500, resources=resources(1000)) for index in range(4000)]
-    accept = {"offer_ids": [offer["id"]], "operations": [launch(offer, *tasks)]}
+def launch_call(
+    framework: Raw, encoding: str, operations: list[list[Json]]
+) -> tuple[bytes, dict[str, str]]:
+    """Return the body and the headers of a call with one LAUNCH for each list of tasks."""
+    offer = framework.offer(framework.node)
+    launches = [launch(offer, *tasks) for tasks in operations]
+    accept = {"offer_ids": [offer["id"]], "operations": launches}
     call = {"type": "ACCEPT", "framework_id": value(framework.id), "accept": accept}
-    body = json.dumps(call).encode()
-    headers = framework.subscription.headers | {"Content-Length": str(len(body))}
-    expect("statuses", Client(lab, ENDPOINTS["mesos"]).post_concurrently(body, headers), {202})
+    body = encode_call(call, encoding)
+    headers = {"Content-Type": f"application/{encoding}", "Content-Length": str(len(body))}
+    return body, framework.subscription.headers | headers
+
+
+def oversized_tasks(number: int, command: str | Json = "true") -> list[Json]:
+    """Each task becomes a job before its node finds that the offer is too small for it."""
+    return [task(f"t{index}", command, resources=resources(1000)) for index in range(number)]
+
+
+@pytest.mark.parametrize(
+    "encoding", ["json", pytest.param("x-protobuf", marks=pytest.mark.breadth)]
+)
+def test_most_tasks_in_one_call(lab: Lab, encoding: str) -> None:
+    framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
+    tasks = [*oversized_tasks(TASKS_MAX - 1), task("last", "true")]
+    client.post(*launch_call(framework, encoding, [tasks])).expect("the call", 202)
+
+    def answered() -> set[str]:
+        return {update["status"]["task_id"]["value"] for update in framework.inbox.all("UPDATE")}
+
+    wait_until("an update for each task", lambda: len(answered()) == TASKS_MAX, REPLY_TIMEOUT)
+    framework.status("last", "TASK_FINISHED")
+
+
+@pytest.mark.breadth
+@pytest.mark.parametrize(("encoding", "operations"), [("json", TASKS_MAX), ("x-protobuf", 1)])
+def test_largest_valid_launches(lab: Lab, encoding: str, operations: int) -> None:
+    framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
+    tasks = oversized_tasks(TASKS_MAX, "x" * COMMAND_BYTES[encoding])
+    groups = [tasks[start::operations] for start in range(operations)]
+    expect("statuses", client.post_concurrently(*launch_call(framework, encoding, groups)), {202})
+
+
+@pytest.mark.breadth
+@pytest.mark.parametrize("encoding", COMMAND_BYTES)
+def test_limits_of_a_launch(lab: Lab, encoding: str) -> None:
+    framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
+
+    def call(tasks: int, values: int) -> tuple[bytes, dict[str, str]]:
+        command = {"value": "true", "uris": [value("/a")] * (values // SMALL_OBJECT_VALUES)}
+        return launch_call(framework, encoding, [oversized_tasks(tasks, command)])
+
+    fitting, values = CALL_VALUES // MESOS.values, MESOS.values - MARGIN
+    client.post(*call(TASKS_MAX + 1, 0)).expect("too many tasks", 400)
+    client.post(*call(1, MESOS.values)).expect("too many values in a task", 413)
+    client.post(*call(fitting + 1, values)).expect("too many values in the call", 413)
+    expect("statuses", client.post_concurrently(*call(fitting, values)), {202})
 
 
 @pytest.mark.breadth

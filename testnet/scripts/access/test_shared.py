@@ -15,7 +15,7 @@ from ..docker.registry import running_registry
 from ..frameworks.messages import encode
 from ..frameworks.routes import UPGRADES
 from ..frameworks.wire import Json, Reply, bearer
-from ..kubernetes.kubectl import IDLE, IMAGE, manifest, template, workload
+from ..kubernetes.kubectl import IDLE, IMAGE, manifest, mounts, template, workload
 from .front_ends import Caller, Docker, Jobs, Kubernetes, Workload, claim
 from .lab import Lab, connect, expect_error, expect_success, read_reply, request_head
 
@@ -119,8 +119,8 @@ def deploy_pair(lab: Lab, kind: str, suffix: str) -> None:
             "Secret": {"secret": {"secretName": name}},
         }
         volumes = [{"name": "value", **sources[kind]}, *extra]
-        mounts = [{"name": volume["name"], "mountPath": f"/{volume['name']}"} for volume in volumes]
-        pods = template(name, IDLE, {"volumeMounts": mounts}, volumes=volumes)
+        container = mounts(*(volume["name"] for volume in volumes))
+        pods = template(name, IDLE, container, volumes=volumes)
         deployment = workload("Deployment", pods, strategy={"type": "Recreate"})
         lab.kubectl(lab.admin_token, "team").apply(deployment)
 
@@ -158,6 +158,45 @@ def test_value_that_a_deployment_waits_for(lab: Lab, team: Caller, kind: str) ->
     data = {"key": CHANGED}
     check_pair(kind, lambda name: team.create(manifest(kind, f"{name}-{suffix}", data=data)))
     lab.wait_until_running(f"team/own-{suffix}")
+
+
+def test_largest_secret(lab: Lab, team: Caller) -> None:
+    def write(verb: str, data: bytes, name: str) -> Reply:
+        secret = manifest("Secret", f"{name}-large", data={"key": encode(data)})
+        return team.kubectl(verb, "--validate=false", "-f-", stdin=json.dumps(secret))
+
+    largest = bytes(1 << 20)
+    write("create", largest + b"x", "own").expect("one byte too many", 422)
+    for name in ("own", "guarded"):
+        expect_success(name, write("create", largest, name))
+    deploy_pair(lab, "Secret", "large")
+    check_pair("changing its last byte", partial(write, "replace", largest[:-1] + b"x"))
+    path = "/api/v1/namespaces/team/secrets/own-large"
+    read = partial(lab.cluster.kubectl().request, "GET", path)
+    assert read(token=team.token).json()["data"] == {"key": encode(largest[:-1] + b"x")}
+    assert read(token=lab.create_token("viewer")).json()["data"] == {"key": encode(b"<redacted>")}
+    read(token=lab.deployer("other")).expect("another namespace's read", 403)
+
+
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet"])
+def test_orphans(lab: Lab, team: Caller, kind: str) -> None:
+    admin, suffix = lab.kubectl(lab.admin_token, "team"), kind.lower()
+
+    def owner(name: str, container: Json | None = None, **spec: object) -> Json:
+        return workload(kind, template(f"{name}-{suffix}", IDLE, container, **spec))
+
+    def orphan(name: str) -> list[str]:
+        return ["delete", kind, f"{name}-{suffix}", "--cascade=orphan"]
+
+    host = {"name": "host", "hostPath": {"path": str(lab.host_directory)}}
+    admin.apply(owner("own"), owner("guarded", mounts("host"), volumes=[host]))
+    [before] = admin.ready_pods(f"guarded-{suffix}", 1)
+    check_pair("orphaning", lambda name: team.kubectl(*orphan(name)))
+    admin(*orphan("guarded"))
+    check_pair("adopting", lambda name: team.create(owner(name)))
+    team.kubectl("delete", "pod", before["metadata"]["name"]).expect("deleting the orphan", 403)
+    [after] = admin.ready_pods(f"guarded-{suffix}", 1)
+    expect("the admin's pod", after["metadata"]["uid"], before["metadata"]["uid"])
 
 
 def test_volume_commands(lab: Lab, team: Caller) -> None:

@@ -3,16 +3,19 @@
 import json
 import os
 import stat
+from base64 import b64decode
 from dataclasses import replace
+from functools import partial
+from random import Random
 from types import SimpleNamespace
 
 import pytest
 
 from ..cluster import ALL_CLIENTS, install_clients, start_cluster
-from ..common import Failure, run
+from ..common import Failure, run, wait_until
 from ..compose.steps import Workstation, home_project, service
 from ..data.steps import claim, expect_output, expect_rows, start_database, workload
-from ..kubernetes.kubectl import IMAGE, manifest
+from ..kubernetes.kubectl import IMAGE, PORT, manifest
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -31,6 +34,7 @@ from .repositories import s3_repository
 from .steps import SETUP, back_up, backup_ids, configure, install, new_volume, restore_cluster
 
 OWNER = 1234
+LARGEST_SECRET = Random(0).randbytes(1 << 20)
 THREE_HOSTS = replace(
     SETUP,
     flags=ALL_CLIENTS.flags,
@@ -112,6 +116,8 @@ def start_kubernetes(cluster):
         manifest("Service", "api", spec={"selector": {"app": "api"}, "ports": [{"port": 80}]}),
         deployment,
     )
+    (cluster.scratch / "key").write_bytes(LARGEST_SECRET)
+    kubectl("create", "secret", "generic", "large", f"--from-file={cluster.scratch / 'key'}")
     kubectl("create", "job", "migrate", f"--image={IMAGE}", "--", "true")
     kubectl("wait", "--for=condition=complete", "job/migrate")
     kubectl("rollout", "status", "deployment/api")
@@ -174,6 +180,7 @@ def restored(starling):
             uploads = snapshot(project.files / "uploads")
             configure(cluster.first, repository)
             backup = back_up(cluster.first)
+            old_kubectl = cluster.kubectl()
             replace_hosts(cluster, 2)
             report = restore_cluster(cluster.first, repository)
         except Failure as failure:
@@ -186,6 +193,7 @@ def restored(starling):
             backup=backup,
             report=report,
             uploads=uploads,
+            old_kubectl=old_kubectl,
         )
 
 
@@ -257,6 +265,14 @@ def test_docker_containers(restored):
     assert docker.output("start", "-a", "created") == "started"
     docker.cli("restart", "box")
     assert docker.output(*cat) == "named\nunnamed"
+
+
+def test_old_kubeconfig_reads_the_largest_secret(restored):
+    for host in restored.cluster.hosts:
+        server = f"--server=https://{host.address}:{PORT}"
+        read = partial(restored.old_kubectl.get, "secret/large", server)
+        secret = wait_until(f"the restored state to reach {host.name}", read)
+        assert b64decode(secret["data"]["key"]) == LARGEST_SECRET
 
 
 def test_kubernetes_objects(restored):

@@ -5,6 +5,8 @@ import pytest
 from ..cluster import Cluster, Setup
 from ..common import apt_install, image_archive
 from ..common.hosts import Host
+from ..kubernetes.install import install_kubectl
+from ..kubernetes.kubectl import LISTEN
 from .lab import ACME_DIRECTORY, OUTSIDE_ADDRESS, OUTSIDE_NAME, NatHost, resolver
 from .steps import CHECKED, IDLE, RECORDS, WEB_HOST, WEB_PORT, reset, start_service
 from .toolbox import UDP_PORT, toolbox_archive
@@ -17,6 +19,7 @@ PACKAGES = [
 
 def install() -> None:
     apt_install(*PACKAGES)
+    install_kubectl()
     toolbox_archive()
     image_archive("postgres")
 
@@ -46,4 +49,5 @@ def prepare(cluster: Cluster) -> None:
 
 @pytest.fixture
 def cluster_setup() -> Setup:
-    return Setup(hosts=[Host, Host, NatHost], install=install, prepare=prepare, reset=reset)
+    hosts = [Host, Host, NatHost]
+    return Setup(flags=[LISTEN], hosts=hosts, install=install, prepare=prepare, reset=reset)

@@ -27,7 +27,13 @@ WEB_PORT = 8080
 WEB_HOST = "web.test"
 # One node orders both certificates, so another node must answer at least one challenge.
 ACME_HOSTS = {"one.test": "192.0.2.1", "two.test": "192.0.2.2"}
+# Each host's Ingress asks for a certificate with these annotations.
+ANNOTATED_HOSTS = {
+    "cluster-issuer.test": {"cert-manager.io/cluster-issuer": "letsencrypt"},
+    "tls-acme.test": {"kubernetes.io/tls-acme": "true"},
+}
 RECORDS = {**ACME_HOSTS, WEB_HOST: "192.0.2.1", "site.test": "192.0.2.2"}
+RECORDS |= dict.fromkeys(ANNOTATED_HOSTS, "192.0.2.1")
 TUNNEL_PORT = 7829
 # So many requests miss one of three replicas once in 10^10 runs.
 SAMPLES = 60

@@ -3,14 +3,18 @@
 import json
 import socket
 from functools import partial
+from pathlib import Path
 
+from ..access.front_ends import ingress
 from ..cluster import Cluster
 from ..common import Agent, expect, run, wait_until
 from ..common.hosts import GATEWAY
+from ..kubernetes.kubectl import as_list, manifest
 from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
 from .lab import background, certificate, pebble
 from .steps import (
     ACME_HOSTS,
+    ANNOTATED_HOSTS,
     CHECKED,
     CURL,
     SAMPLES,
@@ -116,6 +120,35 @@ def test_certificate_from_secret(cluster: Cluster) -> None:
     expect_echo("--nocert", "wss://site.test/socket")
 
 
+def check_annotated_ingresses(cluster: Cluster, root: Path) -> None:
+    """An Ingress for cert-manager gets its certificate by ACME, until its Secret exists."""
+
+    def expect_served(name: str, authority: Path) -> None:
+        request = partial(fetch, cluster.hosts[1], f"https://{name}", "--cacert", authority)
+        body = wait_until(f"the certificate of {name}", request, TIMEOUT)
+        expect("job", json.loads(body)["job"], "chart")
+
+    kubectl = cluster.kubectl()
+    main = {"name": "main", "image": TOOLBOX, "env": [{"name": "JOB", "value": "chart"}]}
+    objects = [
+        manifest("Pod", "chart", spec={"containers": [main]}),
+        manifest("Service", "chart", spec={"selector": {"app": "chart"}, "ports": [{"port": 80}]}),
+    ]
+    for name, annotations in ANNOTATED_HOSTS.items():
+        tls = [{"hosts": [name], "secretName": name}]
+        objects.append(ingress(name, {name: "chart"}, annotations, tls=tls))
+    kubectl.apply(*objects)
+    for name in ANNOTATED_HOSTS:
+        expect_served(name, root)
+    expect("Secrets", kubectl.names("secrets"), [])
+
+    name = next(iter(ANNOTATED_HOSTS))
+    chain, key = certificate(cluster.scratch, name, [f"DNS:{name}"])
+    kubectl("create", "secret", "tls", name, f"--cert={chain}", f"--key={key}")
+    expect_served(name, chain)
+    kubectl("delete", "-f-", stdin=as_list(*objects, manifest("Secret", name)))
+
+
 def test_certificate_by_acme(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     with pebble(cluster.scratch) as (api, root):
@@ -128,6 +161,7 @@ def test_certificate_by_acme(cluster: Cluster) -> None:
                 request = partial(fetch, host, f"https://{name}", "--cacert", root)
                 body = wait_until(f"the certificate of {name} on {host.name}", request, TIMEOUT)
                 expect("job", json.loads(body)["job"], "issued")
+        check_annotated_ingresses(cluster, root)
 
     # A new server has no accounts.
     with pebble(cluster.scratch, keeps_key=True) as (_, root):

@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Self
 
 from ..frameworks.wire import Json
-from ..kubernetes.kubectl import IMAGE, pod
+from ..kubernetes.kubectl import IMAGE, manifest, pod
 
 PASSWORD = "share-password"
 
@@ -52,3 +52,20 @@ def nfs_pod(name: str, script: str, nfs: Json, mount: Json | None = None, **fiel
     mounts = [{"name": "files", "mountPath": "/data", **(mount or {})}]
     volumes = [{"name": "files", "nfs": nfs}]
     return pod(name, script, {"volumeMounts": mounts, **fields}, volumes=volumes)
+
+
+def persistent_volume(name: str, nfs: Json, **fields: object) -> Json:
+    spec = {"accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Gi"}, "nfs": nfs}
+    return manifest("PersistentVolume", name, spec=spec | fields)
+
+
+def share_claim(name: str, **fields: object) -> Json:
+    """Return a claim that a default `persistent_volume` satisfies."""
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    return manifest("PersistentVolumeClaim", name, spec=spec | {"storageClassName": "", **fields})
+
+
+def claim_pod(name: str, script: str, claim: str, **spec: object) -> Json:
+    mounts = [{"name": "files", "mountPath": "/data"}]
+    volumes = [{"name": "files", "persistentVolumeClaim": {"claimName": claim}}]
+    return pod(name, script, {"volumeMounts": mounts}, volumes=volumes, **spec)

@@ -11,8 +11,8 @@ from ..cluster import start_cluster
 from ..common import wait_until
 from ..common.hosts import GATEWAY
 from ..conftest import CLUSTER
-from ..kubernetes.kubectl import IMAGE
-from .share import PASSWORD, Share, nfs_pod
+from ..kubernetes.kubectl import HOSTNAME, IMAGE, eventually
+from .share import PASSWORD, Share, claim_pod, nfs_pod, persistent_volume, share_claim
 
 EXPORT = "/exported"
 NFS = Share("nfs", f":{EXPORT}", f"addr={GATEWAY},soft")
@@ -114,6 +114,95 @@ def test_pod_stays_pending(lab):
     expect_waiting(lab, job["name"])
     assert kubectl.get("pod", "pending")["status"]["phase"] == "Pending"
     kubectl("delete", "pod", "pending")
+
+
+def expect_binding(lab, volume, phase, claim):
+    def binding():
+        found = replace(lab.cluster.kubectl(), namespace="").read("persistentvolumes", f"/{volume}")
+        return found["status"]["phase"], found["spec"].get("claimRef", {}).get("name")
+
+    eventually(f"the phase and the claim of {volume}", binding, (phase, claim))
+
+
+def claim_phase(kubectl, name):
+    return kubectl.read("persistentvolumeclaims", f"/{name}")["status"]["phase"]
+
+
+def test_pods_of_a_deployer_use_the_share_of_their_claim(lab):
+    deployer = lab.kubectl(lab.token, "default")
+    nodes = {f"on-{node.name}": {HOSTNAME: node.name} for node in lab.nodes}
+    pods = [claim_pod(name, SCRIPT, "media", nodeSelector=node) for name, node in nodes.items()]
+    deployer.apply(share_claim("media", volumeName="nas"), *pods)
+    assert claim_phase(deployer, "media") == "Pending"
+    lab.cluster.kubectl().apply(persistent_volume("nas", POD_SOURCE, mountOptions=["soft"]))
+    expect_binding(lab, "nas", "Bound", "media")
+    for name in nodes:
+        expect_waiting(lab, name)
+    assert "media" not in lab.cluster.volumes()
+
+    deployer("delete", "pvc/media", "--wait=false")
+    assert "deletionTimestamp" in deployer.get("pvc/media")["metadata"]
+    expect_binding(lab, "nas", "Bound", "media")
+    deployer("delete", "pods", *nodes)
+    expect_binding(lab, "nas", "Released", "media")
+
+
+def test_released_volume_is_kept_for_its_claim(lab):
+    admin, deployer = lab.cluster.kubectl(), lab.kubectl(lab.token, "default")
+    owner, stranger = (share_claim(name, volumeName="kept") for name in ("owner", "stranger"))
+    admin.apply(persistent_volume("kept", POD_SOURCE), owner)
+    deployer("delete", "pvc/owner")
+    deployer.apply(stranger)
+    elsewhere = replace(deployer, namespace="elsewhere")
+    elsewhere.apply(owner)
+    expect_binding(lab, "kept", "Released", "owner")
+    assert claim_phase(deployer, "stranger") == claim_phase(elsewhere, "owner") == "Pending"
+    elsewhere("delete", "pvc/owner")
+
+    deployer.apply(owner)
+    expect_binding(lab, "kept", "Bound", "owner")
+    deployer("delete", "pvc/owner")
+    admin.patch("pv/kept", {"spec": {"claimRef": None}})
+    expect_binding(lab, "kept", "Bound", "stranger")
+
+
+@pytest.mark.breadth
+def test_claim_binds_only_a_matching_volume(lab):
+    admin, deployer = lab.cluster.kubectl(), lab.kubectl(lab.token, "default")
+
+    def volume(name, tier="gold", **spec):
+        metadata = {"name": name, "labels": {"tier": tier}}
+        spec = {"storageClassName": "nfs", **spec}
+        return persistent_volume(name, POD_SOURCE, **spec) | {"metadata": metadata}
+
+    admin.apply(
+        volume("class", storageClassName="other"),
+        volume("label", tier="silver"),
+        volume("mode", accessModes=["ReadOnlyMany"]),
+        volume("size", capacity={"storage": "1G"}),
+        volume("taken", claimRef={"namespace": "default", "name": "named"}),
+    )
+    selector = {"matchLabels": {"tier": "gold"}}
+    deployer.apply(share_claim("gold", storageClassName="nfs", selector=selector))
+    assert claim_phase(deployer, "gold") == "Pending"
+    admin.apply(volume("wanted"))
+    expect_binding(lab, "wanted", "Bound", "gold")
+    assert deployer.get("pvc/gold")["spec"]["volumeName"] == "wanted"
+
+    deployer.apply(*(share_claim(name, storageClassName="nfs") for name in ("named", "any")))
+    expect_binding(lab, "taken", "Bound", "named")
+    expect_binding(lab, "label", "Bound", "any")
+    expect_binding(lab, "size", "Available", None)
+
+
+@pytest.mark.breadth
+def test_bad_persistent_volumes_are_refused(lab):
+    volumes = [persistent_volume(name, source) for name, source in BAD_SOURCES.items()]
+    volumes.append(persistent_volume("host", None, hostPath={"path": str(lab.host_directory)}))
+    for volume in volumes:
+        assert (
+            lab.cluster.kubectl().status("POST", "/api/v1/persistentvolumes", volume)["code"] == 422
+        )
 
 
 @pytest.mark.parametrize("name", BAD_SHARES)

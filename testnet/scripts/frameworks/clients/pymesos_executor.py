@@ -1,7 +1,7 @@
 """A custom executor whose tasks run until they are killed or finished by a message.
 
 TASK_RUNNING carries the executor's data, the task's data and the process id. Messages:
-`finish TASK`, `exit CODE`, `allocate MIB`, `count TASK N`, `endpoint`;
+`finish TASK`, `lose TASK MESSAGE`, `exit CODE`, `allocate MIB`, `count TASK N`, `endpoint`;
 any other is returned reversed.
 """
 
@@ -37,6 +37,9 @@ class Worker(Executor):
                 if task_id not in self.finished:
                     self.finished.add(task_id)
                     update(driver, {"value": task_id.decode()}, "TASK_FINISHED")
+            case [b"lose", task_id, text]:
+                status = {"state": "TASK_LOST", "message": text.decode()}
+                driver.sendStatusUpdate({"task_id": {"value": task_id.decode()}, **status})
             case [b"count", task_id, count]:
                 for number in range(int(count)):
                     update(driver, {"value": task_id.decode()}, "TASK_RUNNING", b"%d" % number)

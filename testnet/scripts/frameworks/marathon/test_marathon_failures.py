@@ -3,7 +3,7 @@
 import pytest
 
 from ...common.hosts import partitioned, wait_for_members
-from .client import RANDOM_ID, pages, pages_by_task, serving, task_ids, wait_for
+from .client import CONTAINER, RANDOM_ID, pages, pages_by_task, serving, task_ids, wait_for
 
 LONG_DELAY_SECONDS = 200
 
@@ -56,6 +56,22 @@ def test_killed_task_is_no_failure(marathon):
     assert marathon.replace_task(app, app.tasks[0].id).last_task_failure is None
     marathon.client.kill_tasks("/killed", scale=True)
     assert marathon.deployed("/killed", 0).last_task_failure is None
+
+
+def test_only_volumes_outlast_a_task(marathon):
+    """The volume is inside the sandbox. Each task adds a row to it, and the first one crashes."""
+    files = "/rows rows data/rows"
+    start = f"cd $MESOS_SANDBOX; echo row | tee -a {files}; mkdir data/crashed && exit 1"
+    volumes = [{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]
+    marathon.create(
+        "/clean",
+        cmd=f"{start}; {serving(f'grep -hc row {files}')}",
+        container={**CONTAINER, "volumes": volumes},
+    )
+    wait_for("the crash", lambda: marathon.client.get_app("/clean").last_task_failure)
+    assert pages(marathon.deployed("/clean", 1)) == ["1\n1\n2"]
+    marathon.update("/clean", env={"RELEASE": "two"})
+    assert pages(marathon.deployed("/clean", 1)) == ["1\n1\n3"]
 
 
 def test_unreachable_tasks(cluster, mesos, marathon):

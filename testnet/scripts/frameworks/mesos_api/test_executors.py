@@ -1,10 +1,12 @@
 """What a node does with the tasks and updates of a running custom executor."""
 
 from base64 import b64decode
+from functools import partial
 
+from ...volumes.steps import eventually
 from ..framework import Pymesos, Raw
 from ..messages import encode, value
-from ..test_pymesos import EXECUTOR, executor_task
+from ..test_pymesos import EXECUTOR, executor_task, send
 
 
 def test_backlog_of_updates_survives_a_failover(mesos):
@@ -30,3 +32,22 @@ def test_executor_id_with_another_command(mesos):
     changed["executor"]["command"]["value"] += " --upgraded"
     framework.launch(node, changed)
     framework.status("new", "TASK_ERROR", reason="REASON_TASK_INVALID")
+
+
+def test_tasks_endpoint_has_the_final_update(mesos):
+    framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[1]
+    framework.launch(node, executor_task(mesos, "t"))
+    framework.status("t", "TASK_RUNNING")
+    send(framework, node, b"lose t mislaid")
+    final = {"state": "TASK_LOST", "message": "mislaid", "source": "SOURCE_EXECUTOR"}
+    framework.status("t", **final)
+
+    def listed(reader):
+        return [
+            (task["state"], {key: status.get(key) for key in final})
+            for task in mesos.get(reader, f"/tasks?framework_id={framework.id}")["tasks"]
+            for status in task["statuses"][-1:]
+        ]
+
+    for reader in mesos.nodes:
+        eventually(f"/tasks of {reader.name}", partial(listed, reader), [("TASK_LOST", final)])

@@ -14,6 +14,7 @@ from ..mesos import Mesos
 from ..messages import resources, task, value
 from ..test_protocol import SUBSCRIBE, expect_statuses
 from ..wire import SCHEDULER, TIMEOUT, bearer
+from .protobuf import field, varint
 
 pytestmark = pytest.mark.breadth
 
@@ -22,16 +23,6 @@ PROTOBUF = "application/x-protobuf"
 BYTES_MAX = 8 << 20
 VALUES_MAX = 400_000
 UNKNOWN_FIELD = 1000
-
-
-def varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + varint(number >> 7)
-
-
-def field(number: int, content: int | bytes) -> bytes:
-    if isinstance(content, int):
-        return varint(number << 3) + varint(content)
-    return varint(number << 3 | 2) + varint(len(content)) + content
 
 
 def id_field(number: int, text: str) -> bytes:
