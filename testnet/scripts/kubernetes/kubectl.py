@@ -26,6 +26,7 @@ IDLE = "trap exit TERM; sleep 1d & wait"
 SERVE = "mkdir -p /www; hostname >/www/index.html; trap exit TERM; httpd -f -p 8080 -h /www & wait"
 READY = {"readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}
 HOSTNAME = "kubernetes.io/hostname"
+DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 RBAC = "rbac.authorization.k8s.io"
 # Starts the warning about a violation that version 0.1.0 accepted.
 TOLERATED = "Kubernetes would refuse"
@@ -42,6 +43,7 @@ API_VERSIONS = {
     "Role": f"{RBAC}/v1",
     "RoleBinding": f"{RBAC}/v1",
     "StatefulSet": "apps/v1",
+    "StorageClass": "storage.k8s.io/v1",
 }
 WORKLOADS = ("cronjobs", "jobs", "daemonsets", "deployments", "statefulsets", "pods")
 

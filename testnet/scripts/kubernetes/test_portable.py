@@ -284,9 +284,7 @@ def test_graceful_deletion(target: Target) -> None:
             assert follower.stdout
             expect("first line", follower.stdout.readline(), b"up\n")
             kubectl("delete", "pod", "slow")
-            if target.real:
-                # Starling's own API deletes the object first, and then stops its task.
-                expect("tasks after the deletion", target.tasks(), [])
+            expect("tasks after the deletion", target.tasks(), [])
             expect("last line", follower.communicate(timeout=TIMEOUT)[0], b"bye\n")
         finally:
             follower.kill()

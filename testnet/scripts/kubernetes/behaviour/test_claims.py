@@ -1,11 +1,22 @@
-"""Claims keep their data beside native volumes and across partitions."""
+"""Claims keep their data beside native volumes, across partitions and as their class requires."""
 
 from functools import partial
 
 import pytest
 
 from ...common.hosts import partitioned, wait_for_members
-from ..kubectl import IDLE, IMAGE, claim, eventually, mounts, template, workload
+from ...replication.steps import Volume
+from ..kubectl import (
+    DEFAULT_CLASS,
+    IDLE,
+    IMAGE,
+    claim,
+    eventually,
+    manifest,
+    mounts,
+    template,
+    workload,
+)
 
 
 def database(data, replicas=0):
@@ -61,3 +72,45 @@ def test_scaling_fails_if_a_claim_cannot_be_replicated(target):
     kubectl.apply(database(data))
     assert kubectl.run("scale", "statefulset/db", "--replicas=1", check=False).returncode == 1
     assert kubectl.get("statefulset/db")["spec"]["replicas"] == 0
+
+
+def test_storage_classes(cluster, target):
+    kubectl, admin = target.kubectl, cluster.kubectl()
+    volume = Volume(cluster, f"{kubectl.namespace}/kept")
+    names = ["earlier", "kept", "classless"]
+    earlier, kept, classless = map(claim, names)
+    kept["spec"]["resources"]["requests"]["storage"] = "64Mi"
+    classless["spec"]["storageClassName"] = ""
+
+    def use(script):
+        # The image has a directory in /home.
+        paths = {"kept": "/kept", "classless": "/home"}
+        mounted = [{"name": name, "mountPath": path} for name, path in paths.items()]
+        volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in paths]
+        output = kubectl.output("user", script, {"volumeMounts": mounted}, volumes=volumes)
+        kubectl("delete", "pod/user")
+        return output
+
+    kubectl.apply(earlier)
+    fields = {"parameters": {"copies": "2"}, "reclaimPolicy": "Retain"}
+    admin.apply(manifest("StorageClass", "safe", provisioner="driver.longhorn.io", **fields))
+    admin("annotate", "storageclass/safe", f"{DEFAULT_CLASS}=true")
+    kubectl.apply(earlier, kept, classless)
+    specs = [kubectl.read("persistentvolumeclaims", f"/{name}")["spec"] for name in names]
+    assert [spec.get("storageClassName") for spec in specs] == [None, "safe", ""]
+    assert use("find /home /kept -mindepth 1; echo row >/kept/rows; touch /home/gone") == ""
+    assert len(volume.wait_healthy().replicas) == 1
+
+    def volumes():
+        return [name for name in cluster.volumes() if name.startswith(f"{kubectl.namespace}/")]
+
+    kubectl("delete", "pvc", "--all")
+    eventually("only the retained volume", volumes, [volume.name])
+    kubectl.apply(kept, classless)
+    assert use("ls /home; cat /kept/rows") == "row\n"
+    # A claim keeps the policy with which it was created.
+    admin("delete", "storageclass/safe")
+    kubectl("delete", "pvc", "--all")
+    eventually("only the retained volume", volumes, [volume.name])
+    cluster.first.cli("volume", "rm", volume.name)
+    eventually("the volume to be removed", volumes, [])

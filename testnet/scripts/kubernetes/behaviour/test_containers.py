@@ -121,7 +121,8 @@ def test_separate_restarts(target):
     touch("second", "/tmp/dead")
     expect_restarts(1, 1)
     (after,) = kubectl.ready_pods("pair", 1)
-    assert after["metadata"]["uid"] == before["metadata"]["uid"]
+    for field in ("uid", "creationTimestamp"):
+        assert after["metadata"][field] == before["metadata"][field]
     assert after["status"]["podIP"] == before["status"]["podIP"]
 
     host.power_off()

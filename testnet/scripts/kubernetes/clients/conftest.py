@@ -6,6 +6,7 @@ import pytest
 from ...cluster import Cluster, Setup
 from ...common import apt_install, image_archive
 from ...common.hosts import Host
+from ...docker.steps import traefik_image
 from ...store.steps import concurrently
 from .. import conftest as suite
 from ..install import HELM_VERSIONS, install_helm, install_k9s, install_python_client
@@ -14,6 +15,7 @@ from ..install import HELM_VERSIONS, install_helm, install_k9s, install_python_c
 def install() -> None:
     suite.install()
     apt_install("tmux")
+    traefik_image()
     install_k9s()
     install_python_client()
     for major in HELM_VERSIONS:

@@ -1,13 +1,27 @@
 """The life of a release under Helm 3 and 4."""
 
 import json
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from ...common import Failure, run
+from ...docker.steps import traefik_image
+from ...frameworks.wire import request
+from ...network.floating import ADDRESS, only_holder
 from ...replication.steps import Volume
-from ..kubectl import TIMEOUT, eventually, is_ready, nodes_of
+from ..kubectl import (
+    DEFAULT_CLASS,
+    READY,
+    SERVE,
+    TIMEOUT,
+    eventually,
+    is_ready,
+    manifest,
+    nodes_of,
+    pod,
+)
 from .helm import CHARTS, DEFAULT_IMAGE, Helm
 
 CHART_OBJECTS = "app.kubernetes.io/instance=demo"
@@ -108,25 +122,67 @@ def test_shop(target, shop):
     assert kubectl.names("pvc") == ["data-db-0"]
 
 
-def test_shop_failover(cluster, target, shop):
-    kubectl = target.kubectl
-    Helm(4, kubectl).wait("install", "shop", shop, "--set=storageClass=replicated,host=safe.test")
-    roles = Volume(cluster, f"{kubectl.namespace}/data-db-0").wait_healthy()
-    assert target.host_of("db-0") is roles.primary
-    sql(kubectl, "insert into orders values ('before')")
-    survivor = target.client("deployer", roles.spare)
+def test_traefik(target):
+    kubectl, helm = target.kubectl, Helm(3, target.kubectl)
 
-    def nodes(client):
-        return nodes_of(client.ready_pods("db", 1))
+    def replies(name):
+        return [request(host.address, "GET", "/", headers={"Host": name}) for host in target.hosts]
 
-    roles.primary.power_off()
+    def pages(name):
+        return {reply.text for reply in replies(name)}
+
+    target.hosts[0].cli("image", "load", "-i", traefik_image())
+    helm.wait("install", "traefik", CHARTS / "traefik")
+    spec = {"selector": {"app": "site"}, "ports": [{"port": 80, "targetPort": 8080}]}
+    kubectl.apply(pod("site", SERVE, READY, nodeName="n2"), manifest("Service", "site", spec=spec))
+    # Traefik's Service has port 80, so the built-in proxy cannot be what answers.
+    kubectl("create", "ingress", "routed", "--rule=traefik.test/*=site:80")
+    assert kubectl.get("ingress/routed")["spec"]["ingressClassName"] == "traefik"
     try:
-        eventually("the pod to move", partial(nodes, survivor), [roles.replica.name])
-        eventually("the rows", partial(sql, survivor, "table orders"), ["before"])
-        sql(survivor, "insert into orders values ('after')")
+        eventually("the page through Traefik", partial(pages, "traefik.test"), {"site\n"})
     finally:
-        roles.primary.boot()
-    returned = target.client("deployer", roles.primary)
-    eventually("the pod to stay", partial(nodes, returned), [roles.replica.name])
-    eventually("the rows", partial(sql, returned, "table orders"), ["before", "after"])
-    Helm(4, survivor).wait("uninstall", "shop")
+        print(kubectl("logs", "deployment/traefik", "--tail=10"))
+
+    # The built-in proxy would serve the Ingress without its controller's authentication.
+    helm.wait("uninstall", "traefik")
+    assert "traefik" not in kubectl.names("ingressclasses")
+    eventually("Traefik to end", partial(kubectl.names, "pods"), ["site"])
+    kubectl("create", "ingress", "control", "--rule=built-in.test/*=site:80")
+    eventually("the built-in proxy", partial(pages, "built-in.test"), {"site\n"})
+    assert {reply.status for reply in replies("traefik.test")} == {404}
+    kubectl("delete", "ingress", "--all")
+
+
+def test_shop_failover(cluster, target, shop):
+    """The lost node has the database and the floating address, and wrote the kubeconfig."""
+    admin, config = cluster.kubectl(), target.scratch / "floating.kubeconfig"
+    admin.patch("storageclass/replicated", {"metadata": {"annotations": {DEFAULT_CLASS: "true"}}})
+    cluster.first.cli("network", "address", "add", ADDRESS)
+    victim = only_holder(cluster.hosts)
+    config.write_text(victim.cli("kubeconfig").stdout)
+    kubectl = replace(target.kubectl, config=config)
+    helm, volume = Helm(4, kubectl), Volume(cluster, f"{kubectl.namespace}/data-db-0")
+
+    def expect_database(client, host, rows):
+        eventually("the pod", lambda: nodes_of(client.ready_pods("db", 1)), [host.name])
+        eventually("the rows", partial(sql, client, "table orders"), rows)
+
+    helm.wait("install", "shop", shop)
+    if volume.wait_healthy().primary is not victim:
+        victim.cli("volume", "move", volume.name, victim.name)
+    successor = volume.wait_healthy(victim).replica
+    expect_database(kubectl, victim, [])
+    sql(kubectl, "insert into orders values ('before')")
+    victim.power_off()
+    try:
+        expect_database(kubectl, successor, ["before"])
+        helm.wait("upgrade", "shop", shop, "--set=edition=second")
+        assert helm.releases() == [("shop", 2, "deployed")]
+        eventually("the new pod", partial(sql, kubectl, "show cluster_name"), ["second"])
+        sql(kubectl, "insert into orders values ('after')")
+    finally:
+        victim.boot()
+    expect_database(target.client("deployer", victim), successor, ["before", "after"])
+    helm.wait("uninstall", "shop")
+    admin("annotate", "storageclass/replicated", f"{DEFAULT_CLASS}-")
+    cluster.first.cli("network", "address", "rm", ADDRESS)

@@ -1,4 +1,3 @@
 # A change replaces the pods of both workloads.
 edition: first
 host: shop.test
-storageClass: ""

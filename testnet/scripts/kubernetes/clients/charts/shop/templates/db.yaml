@@ -67,8 +67,5 @@ spec:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
         resources:
           requests: {storage: 192Mi}
