@@ -89,6 +89,8 @@ pub struct DeleteOptions {
     pub is_dry_run: bool,
     /// Whether what the object owns stays.
     pub orphans: bool,
+    /// Whether a pod loses its grace period.
+    pub kills: bool,
 }
 
 /// The result of a write.

@@ -73,14 +73,20 @@ pub(super) async fn complete(
     Ok(())
 }
 
-fn free_volumes(reader: Reader<'_>) -> Vec<Arc<Document>> {
+/// The volumes that no claim is bound to. A claim that names one goes before the others.
+fn free_volumes(reader: Reader<'_>, is_named: bool) -> Vec<Arc<Document>> {
     let (mut volumes, claims) = (
         documents(reader, [Resource::PersistentVolume], None),
         documents(reader, [Resource::Claim], None),
     );
-    volumes.retain(|volume| {
-        claims.iter().all(|claim| !storage::is_bound(&claim.value, &volume.value))
-    });
+    let takes = |claim: &Value, volume: &Value| {
+        let is_waiting =
+            !is_named && claim["spec"]["volumeName"].is_string() && storage::awaits_volume(claim);
+        storage::is_bound(claim, volume)
+            || (is_waiting
+                && storage::find_volume(claim, &[volume], Notes::of(claim).author).is_some())
+    };
+    volumes.retain(|volume| claims.iter().all(|claim| !takes(&claim.value, &volume.value)));
     volumes
 }
 
@@ -88,8 +94,12 @@ fn free_volumes(reader: Reader<'_>) -> Vec<Arc<Document>> {
 pub(super) fn is_unbound(reader: Reader<'_>, Document { value: object, .. }: &Document) -> bool {
     let notes = Notes::of(object);
     if storage::awaits_volume(object) {
-        return storage::find_volume(object, &values(&free_volumes(reader)), notes.author)
-            .is_some();
+        return storage::find_volume(
+            object,
+            &values(&free_volumes(reader, object["spec"]["volumeName"].is_string())),
+            notes.author,
+        )
+        .is_some();
     }
     notes.foreign_class.is_none()
         && object["kind"] == "Ingress"
@@ -125,7 +135,9 @@ pub(super) async fn bind_claim(
     }
     if notes.share.is_none() && (notes.is_static || (old.is_none() && !is_adopted)) {
         let author = if notes.is_static { notes.author } else { write.author() };
-        let free = kubernetes.agent.store.read(free_volumes).await?;
+        let is_named = claim["spec"]["volumeName"].is_string();
+        let free =
+            kubernetes.agent.store.read(move |reader| free_volumes(reader, is_named)).await?;
         if let Some(volume) = storage::find_volume(claim, &values(&free), author) {
             (notes.share, notes.is_static, notes.keeps_volume) =
                 (Some(Export::of_volume(volume)?), true, true);

@@ -36,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
+/// The node that writes a class or a volume binds what it knows of. A second write would conflict.
+const BIND_AFTER_MS: u64 = 30_000;
+
 /// Clocks may be set, so no wait is longer.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
@@ -78,7 +81,16 @@ impl Work {
                 Some(resource @ (Resource::Claim | Resource::Ingress))
                     if classes::is_unbound(reader, &document) =>
                 {
-                    work.unbound.push((resource, document.name.clone()))
+                    let shared = documents(
+                        reader,
+                        [Resource::PersistentVolume, Resource::IngressClass],
+                        None,
+                    );
+                    let due =
+                        shared.iter().map(|other| WallTime(other.updated.0 + BIND_AFTER_MS)).max();
+                    if work.is_due(reader.now.wall, due) {
+                        work.unbound.push((resource, document.name.clone()));
+                    }
                 }
                 Some(Resource::StatefulSet) => work.sets.push(document.full_name()),
                 Some(Resource::Pod) if is_orphan(reader, &document) => work.garbage.push(document),

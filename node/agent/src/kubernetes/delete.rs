@@ -14,6 +14,7 @@ use starling_api::frameworks::document::Document;
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::admission::CLAIM_FINALIZER;
 use starling_api::frameworks::kubernetes::notes::Notes;
+use starling_api::frameworks::kubernetes::pod::task_of;
 use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{
     Resource, TASK_ANNOTATION, budgets, is_terminating, items, labels, meta, status, uid_of,
@@ -35,6 +36,9 @@ use crate::usage::{Ignoring, Item, Usage};
 
 /// How long a deletion waits until its pod is listed as terminating.
 const TERMINATING_WITHIN: Duration = Duration::from_secs(5);
+
+/// A kubelet gives every container this long.
+const GRACE_MIN: Duration = Duration::from_secs(2);
 
 /// Kubernetes refuses to delete these namespaces.
 const PERMANENT: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -130,7 +134,11 @@ impl Kubernetes {
         let (mut object, warnings) = self.delete_object(principal, target, options).await?;
         drop(alone);
         if target.resource == Resource::Pod && !options.is_dry_run {
-            self.await_termination(principal, target, &mut object).await?;
+            self.await_pod(principal, (target, &mut object), TERMINATING_WITHIN, is_terminating)
+                .await?;
+            if options.kills {
+                self.kill_pod(principal, target, object.clone()).await?;
+            }
         }
         Ok((object, warnings))
     }
@@ -161,11 +169,15 @@ impl Kubernetes {
         self.delete_object(
             principal,
             target,
-            DeleteOptions { is_dry_run: dry_run, orphans: false },
+            DeleteOptions { is_dry_run: dry_run, ..Default::default() },
         )
         .await?;
         // The next eviction must see this one.
-        if dry_run { Ok(()) } else { self.await_termination(principal, target, &mut pod).await }
+        if dry_run {
+            Ok(())
+        } else {
+            self.await_pod(principal, (target, &mut pod), TERMINATING_WITHIN, is_terminating).await
+        }
     }
 
     /// The caller holds [`Self::manifests`].
@@ -235,7 +247,11 @@ impl Kubernetes {
             ))
             .into());
         }
-        Ok((object, self.delete_documents(principal, (doomed, run), target.path()).await?))
+        let mut warnings = self.delete_documents(principal, (doomed, run), target.path()).await?;
+        if resource == Resource::PersistentVolume && object["status"]["phase"] == "Bound" {
+            warnings.push("its claim keeps using the share until that is deleted too".to_owned());
+        }
+        Ok((object, warnings))
     }
 
     /// Returns warnings. The caller holds [`Self::manifests`].
@@ -344,12 +360,32 @@ impl Kubernetes {
         }
     }
 
-    /// Waits for a limited time until a pod is terminating or gone, and updates it.
-    async fn await_termination(
+    async fn kill_pod(
         &self,
         principal: &Principal,
         target: Target<'_>,
-        pod: &mut Value,
+        mut pod: Value,
+    ) -> Result<(), ServiceError> {
+        self.await_pod(principal, (target, &mut pod), GRACE_MIN, |_| false).await?;
+        let containers =
+            items(&pod["spec"]["containers"]).chain(items(&pod["spec"]["initContainers"]));
+        for task in Vec::from_iter(
+            containers.flat_map(|container| task_of(&pod, container["name"].as_str())),
+        ) {
+            let kill = SignalQuery { signal: Some(9), main: false };
+            // It may have ended. Otherwise the pod stays listed.
+            let _ended = self.jobs.control_task(principal, (task, "signal".to_owned()), kill).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until a pod is gone or meets a condition, but no longer than `limit`, and updates it.
+    async fn await_pod(
+        &self,
+        principal: &Principal,
+        (target, pod): (Target<'_>, &mut Value),
+        limit: Duration,
+        is_done: fn(&Value) -> bool,
     ) -> Result<(), ServiceError> {
         let changed = async {
             let (mut pods, mut watch) = self
@@ -364,13 +400,13 @@ impl Kubernetes {
                 pods.into_iter().find(|other| meta(other, "uid") == meta(pod, "uid"))
             {
                 *pod = now;
-                if is_terminating(pod) || pod["spec"]["nodeName"].is_null() {
+                if is_done(pod) || pod["spec"]["nodeName"].is_null() {
                     break;
                 }
                 pods = watch.next().await?.objects;
             }
             Ok(())
         };
-        tokio::time::timeout(TERMINATING_WITHIN, changed).await.unwrap_or(Ok(()))
+        tokio::time::timeout(limit, changed).await.unwrap_or(Ok(()))
     }
 }

@@ -9,7 +9,7 @@ use super::json::{Bad, items};
 const ATOMIC: [&str; 6] = ["pod", "root", "files", "network", "test", "restart"];
 
 /// The warning if there is no old definition to compare with.
-pub const REPLACED_WHOLE: &str = "the job is replaced whole, with any change that another front end made; see `starling history`";
+pub const REPLACED_WHOLE: &str = "the job is replaced whole, with any change that another front end made; see `starling rollout history`";
 
 /// `current` with what differs between the translations of the old and the new definition. Pinned
 /// images and versions of secrets stay, unless the definition names others.
@@ -25,7 +25,7 @@ pub fn rebase(old: &JobSpec, new: &JobSpec, current: &JobSpec) -> Result<JobSpec
         let name = current.reference();
         Bad::Invalid(format!(
             "this conflicts with a change of {name} through another front end ({error}); \
-             undo that change first, see `starling history {name}`"
+             undo that change first, see `starling rollout history {name}`"
         ))
     })?;
     // An update policy may not suit what the other side added, such as a volume.

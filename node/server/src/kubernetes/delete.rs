@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_agent::kubernetes::Target;
+use starling_agent::kubernetes::{self, Target};
 use starling_api::frameworks::kubernetes::{Resource, meta};
 
 use super::call::Call;
@@ -40,8 +40,7 @@ struct Preconditions {
 
 /// The options of the body and the query together.
 struct Deletion {
-    is_dry_run: bool,
-    orphans: bool,
+    options: kubernetes::DeleteOptions,
     preconditions: Option<Preconditions>,
     warnings: Vec<String>,
 }
@@ -67,14 +66,21 @@ impl Deletion {
             let why = "Foreground acts as Background; pods may still be stopping";
             warnings.push(format!("propagationPolicy: {why}"));
         }
-        if options.grace_period_seconds.is_some() || call.value("gracePeriodSeconds").is_some() {
+        let grace = options.grace_period_seconds.or(call.number("gracePeriodSeconds")?);
+        let is_pod =
+            call.route.kind.resource() == Some(Resource::Pod) && call.route.subresource.is_none();
+        let kills = is_pod && matches!(grace, Some(0 | 1));
+        if grace.is_some() && !kills {
             warnings.push("gracePeriodSeconds: the pod's own grace period applies".to_owned());
         }
         let is_dry_run =
             call.is_dry_run()? || options.dry_run.is_some_and(|stages| !stages.is_empty());
         Ok(Self {
-            is_dry_run,
-            orphans: policy == Some("Orphan"),
+            options: kubernetes::DeleteOptions {
+                is_dry_run,
+                orphans: policy == Some("Orphan"),
+                kills,
+            },
             preconditions: options.preconditions,
             warnings,
         })
@@ -102,11 +108,8 @@ impl Deletion {
 
     async fn run(&self, call: &Call, target: Target<'_>) -> Result<(Value, Vec<String>), Status> {
         self.check_preconditions(call, target).await?;
-        let options = starling_agent::kubernetes::DeleteOptions {
-            is_dry_run: self.is_dry_run,
-            orphans: self.orphans,
-        };
-        Ok(call.service.delete_kubernetes(&call.principal, target, options).await?)
+
+        Ok(call.service.delete_kubernetes(&call.principal, target, self.options).await?)
     }
 }
 
@@ -142,7 +145,7 @@ pub(super) async fn evict(call: &Call) -> Reply {
     let deletion = Deletion::parse(call, &eviction["deleteOptions"])?;
     let target = call.target(Resource::Pod, &call.route.name);
     deletion.check_preconditions(call, target).await?;
-    call.service.evict_pod(&call.principal, target, deletion.is_dry_run).await?;
+    call.service.evict_pod(&call.principal, target, deletion.options.is_dry_run).await?;
     let mut status = success();
     status["code"] = StatusCode::CREATED.as_u16().into();
     reply(StatusCode::CREATED, status, &deletion.warnings)

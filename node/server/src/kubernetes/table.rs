@@ -96,17 +96,26 @@ fn cells_of_kind(resource: Resource, object: &Value) -> Cells {
         }
         Resource::Ingress => {
             let host = |rule: &Value| rule["host"].as_str().unwrap_or("*").to_owned();
-            vec![("Hosts", list(&spec["rules"], host))]
+            vec![("Hosts", list(&spec["rules"], host)), ("+Class", text(&spec["ingressClassName"]))]
         }
         Resource::NetworkPolicy => vec![("+Pod-Selector", selector::to_text(&spec["podSelector"]))],
         Resource::ConfigMap | Resource::Secret => {
             let keys = entries(&object["data"]).chain(entries(&object["binaryData"]));
             vec![("Data", keys.count().to_string())]
         }
-        Resource::Claim | Resource::Namespace if is_terminating(object) => {
-            vec![("Status", "Terminating".to_owned())]
-        }
-        Resource::Claim | Resource::Namespace => vec![("Status", text(&status["phase"]))],
+        Resource::Claim => vec![
+            (
+                "Status",
+                if is_terminating(object) {
+                    "Terminating".to_owned()
+                } else {
+                    text(&status["phase"])
+                },
+            ),
+            ("+Volume", text(&spec["volumeName"])),
+            ("+StorageClass", text(&spec["storageClassName"])),
+        ],
+        Resource::Namespace => vec![("Status", text(&status["phase"]))],
         Resource::IngressClass => vec![("Controller", text(&spec["controller"]))],
         Resource::PersistentVolume => {
             let claim = spec

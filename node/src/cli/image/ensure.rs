@@ -27,6 +27,10 @@ pub(in crate::cli) async fn ensure(
     if spec.check().is_err() || vet(spec).is_err() {
         return Ok(());
     }
+    // The agent pulls with the job's own credentials when that is submitted.
+    if spec.labels.contains_key(starling_api::frameworks::kubernetes::pod::PULL_SECRETS_LABEL) {
+        return Ok(());
+    }
     let tasks = spec.groups.iter_mut().flat_map(|group| &mut group.tasks);
     let images = tasks.filter_map(|task| task.run.image_mut());
     // What is never pulled is found out by the submission itself.

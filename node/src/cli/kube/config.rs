@@ -94,10 +94,12 @@ pub(crate) async fn run(
         return Err(complaint.hint("restart its agent with --kube-listen 0.0.0.0").into());
     };
     let chain: Option<String> = client.get("/v1/certificate").await?.parse()?;
-    let is_issued =
-        chain.as_deref().is_some_and(|pem| Subject::of(pem).is_ok_and(|own| own.is_generated()));
+    let own = chain.as_deref().and_then(|pem| Subject::of(pem).ok()).filter(Subject::is_generated);
+    if own.as_ref().is_some_and(|own| !own.is_authority) {
+        out.note("of the certificates of earlier releases, it trusts only those of upgraded nodes that are reachable now");
+    }
     let floating = match args.server {
-        None if is_issued && listener.ip().is_unspecified() => {
+        None if own.is_some() && listener.ip().is_unspecified() => {
             floating_address(client, listener.port(), out).await?
         }
         _ => None,

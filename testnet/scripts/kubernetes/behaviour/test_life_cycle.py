@@ -145,6 +145,8 @@ def test_name_of_a_terminating_pod(target, pods):
     wait_for_command(target, pods, old, kubectl.argv("delete", "pod/solo"))
     kubectl.apply(solo)
     assert pods.settle(running=1)["solo"].uid != old.uid
+    kubectl("delete", "pod/solo", "--force")
+    assert pods.processes() == set()
 
 
 @pytest.mark.breadth

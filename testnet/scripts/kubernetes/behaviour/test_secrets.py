@@ -116,3 +116,5 @@ def test_later_pull_with_a_service_account(target, private_image):
     lost.power_off()
     kubectl("scale", "deployment/app", "--replicas=1")
     kubectl.ready_pods("app", 1)
+    job = f"{kubectl.namespace}/app"
+    target.hosts[0].cli("update", "-d", job, "--image", private_image["image"], "--pull=always")

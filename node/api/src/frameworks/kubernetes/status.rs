@@ -186,6 +186,9 @@ impl Snapshot {
                 Some(Resource::Pod) => {
                     let mut pod = applied::shown(&owner.value, Some(&job.spec));
                     Notes::hide(&mut pod);
+                    if meta(&pod, "creationTimestamp").is_empty() {
+                        pod["metadata"]["creationTimestamp"] = timestamp(job.view.submitted).into();
+                    }
                     Vec::from_iter(
                         job.tasks.last().map(|task| pods::with_status(pod, Some((job, task)), "")),
                     )

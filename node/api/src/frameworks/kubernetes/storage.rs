@@ -292,7 +292,7 @@ pub fn claim_warnings(claim: &Value, notes: &Notes) -> Result<Vec<String>, Bad> 
         ),
         (
             !is_local && notes.share.is_none(),
-            "spec.volumeName: the claim waits for a free PersistentVolume of its size and access modes; for a token of one namespace, its claimRef must name the claim",
+            "spec: the claim waits for a free PersistentVolume of its size and access modes; for a token of one namespace, its claimRef must name the claim",
         ),
     ];
     Ok(all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect())

@@ -139,10 +139,11 @@ pub(super) async fn update(
     sent: Value,
     current: &JobSpec,
 ) -> Result<(JobSpec, Vec<String>), Refusal> {
-    let (new, warnings) = job(call, sent, Some(current)).await?;
+    let (new, mut warnings) = job(call, sent, Some(current)).await?;
     let old = job(call, spec_of(call, current), Some(current)).await.ok();
     let Some((old, _)) = old.filter(|_| current.labels.contains_key(SPEC_LABEL)) else {
-        return Ok((new, [warnings, vec![REPLACED_WHOLE.to_owned()]].concat()));
+        warnings.extend(current.labels.contains_key(SPEC_LABEL).then(|| REPLACED_WHOLE.to_owned()));
+        return Ok((new, warnings));
     };
     let mut merged = rebase(&old, &new, current)?;
     let is_scaled = old.groups.iter().zip(&new.groups).any(|(old, new)| old.count != new.count);
