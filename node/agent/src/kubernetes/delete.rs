@@ -249,7 +249,7 @@ impl Kubernetes {
         }
         let mut warnings = self.delete_documents(principal, (doomed, run), target.path()).await?;
         if resource == Resource::PersistentVolume && object["status"]["phase"] == "Bound" {
-            warnings.push("its claim keeps using the share until that is deleted too".to_owned());
+            warnings.push("its claim keeps using the share until you delete the claim".to_owned());
         }
         Ok((object, warnings))
     }
