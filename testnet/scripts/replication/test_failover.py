@@ -60,10 +60,10 @@ def test_failover_and_return(cluster):
 def test_failover_is_reported_only_once_the_replica_has_the_image(cluster, job):
     volume, service = Volume(cluster), Service()
     roles = volume.create(cluster.first)
-    # A node that is low on disk space does not fetch images in advance.
+    # A node with under 5% of its disk free does not fetch images in advance.
     low_on_space = cluster.cleanup.enter_context(ExitStack())
     for host in (roles.replica, roles.spare):
-        low_on_space.enter_context(disk_filled(host, free=300 * MIB))
+        low_on_space.enter_context(disk_filled(host, free=170 * MIB))
     image = f"{job}:1"
     roles.primary.cli("image", "import", busybox_layer(f"touch {job}"), image)
     start_service(cluster, service.name, "-v", "data:/data", image=image)
