@@ -156,6 +156,7 @@ impl JobManager {
                 });
                 for view in &mut items {
                     view.next_run = view.schedule.as_ref().and_then(|it| it.next(as_of));
+                    view.outline = core.job_outline(&view.id).map(Box::new);
                 }
                 Listing { items, as_of, view: core.freshness(now.moment) }
             })

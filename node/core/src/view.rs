@@ -9,6 +9,7 @@ mod job_problems;
 pub mod mirror_views;
 mod nodes;
 mod opinion;
+mod outline;
 mod probes;
 mod task_state;
 mod tasks;
@@ -43,6 +44,7 @@ use crate::worker::bidding::Bidding;
 
 pub use self::forecast::Question;
 pub use self::opinion::Opinion;
+pub use self::outline::JobOutline;
 pub use self::task_state::{EndCause, LastEnd, TaskState};
 pub use updating::Updating;
 
@@ -155,6 +157,9 @@ pub struct JobView {
     /// How far it is on its way to its newest version, while it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updating: Option<Updating>,
+    /// Its images, ports and nodes. Only the API's list of jobs sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outline: Option<Box<JobOutline>>,
 }
 
 /// Where a job stands.
@@ -374,6 +379,7 @@ impl View<'_> {
             schedule: None,
             next_run: None,
             updating: None,
+            outline: None,
         };
         let Some((generation, spec)) = self.cluster.state().spec_of(job) else {
             if !intent.is_live() {

@@ -24,7 +24,7 @@ use crate::effect::Reply;
 use crate::jobs::cron;
 use crate::policy::{admission, job_status, quota, rollback};
 use crate::problems::Condition;
-use crate::view::{Ended, Freshness, JobView, NodeView, Opinion, Question, TaskView};
+use crate::view::{Ended, Freshness, JobOutline, JobView, NodeView, Opinion, Question, TaskView};
 use crate::worker::allocation::Allocation;
 use crate::worker::ledger::{AllocationId, Ledger};
 
@@ -282,6 +282,11 @@ impl Core {
     /// One job.
     pub fn job_view(&self, job: &JobId) -> Option<JobView> {
         self.view().job_view(job)
+    }
+
+    /// A job's images, ports and nodes.
+    pub fn job_outline(&self, job: &JobId) -> Option<JobOutline> {
+        self.view().job_outline(job)
     }
 
     /// What this node would bid.

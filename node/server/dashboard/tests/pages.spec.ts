@@ -244,6 +244,44 @@ test("endpoints, routes, and an agent without networks", async ({ dashboard, pag
   await expect(page.getByRole("alert")).toHaveCount(0);
 });
 
+test("the overview shows floating addresses", async ({ dashboard, page }) => {
+  // The agents have only loopback, so none can hold an address.
+  const items = [
+    { address: "192.0.2.50", holders: ["n2"], standby: ["n1", "<b>n3</b>"] },
+    { address: "192.0.2.51", holders: [], standby: [] },
+  ];
+  await page.route("**/v1/addresses", (route) => route.fulfill({ json: { items } }));
+  await dashboard.open();
+  const rows = dashboard.rows("Floating addresses");
+  await expect(rows.first().locator("td")).toHaveText(["192.0.2.50", "n2", "n1<b>n3</b>"]);
+  await expect(rows.last().locator(".badge.bad")).toBeVisible();
+  await dashboard.audit("addresses");
+  await rows.getByRole("link", { name: "n2" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("n2");
+});
+
+test("the job list shows images, ports and nodes", async ({ dashboard, cluster }) => {
+  await cluster.importSleeper("shop/front:1");
+  await cluster.run("worker", service(2, "true", { constraint: ["node.hostname==n2"] }));
+  await cluster.apply({
+    front: {
+      image: "shop/front:1",
+      command: ["/bin/sleep", "1h"],
+      replicas: 1,
+      constraint: ["node.hostname==none"],
+      publish: ["published=18081,target=80,mode=ingress", "18082-18084:82-84"],
+    },
+  });
+  await dashboard.open("/jobs");
+  const cell = (job: string, heading: string) =>
+    dashboard.rows().filter({ hasText: job }).locator(`[data-heading=${heading}]`);
+  await expect(cell("worker", "Nodes")).toHaveText("n2");
+  await expect(cell("front", "Nodes")).toHaveText("none");
+  await expect(cell("front", "Image")).toContainText("shop/front:1");
+  await expect(cell("front", "Ports")).toHaveText(/^18081 → 80.*18082 → 82.*1 more$/);
+  await dashboard.audit("jobs-outline");
+});
+
 test("every page shows the error of a failing request", async ({ dashboard, page }) => {
   await dashboard.open("/jobs/missing");
   await expect(page.locator("[data-code=no_such_job]")).toBeVisible();

@@ -109,6 +109,14 @@ export interface Job {
   schedule?: { cron: string };
   next_run?: number;
   updating?: { updated: number; waits_for?: string; stuck?: boolean; held?: boolean };
+  /** Only in lists, and not from older agents. */
+  outline?: PublishedPorts & { images: string[]; nodes: string[] };
+}
+
+export interface PublishedPorts {
+  ports?: Port[];
+  ingress?: { published: number; target: number; udp: boolean }[];
+  routes?: Omit<HttpRoute, "tls">[];
 }
 
 export interface ImageSpec {
@@ -122,10 +130,7 @@ export interface ContainerSpec {
   root: { image?: ImageSpec; path?: string };
   ports?: Port[];
   mounts?: { volume?: { name: string; target: string } }[];
-  networking?: {
-    ingress?: { published: number; target: number; udp: boolean }[];
-    routes?: Omit<HttpRoute, "tls">[];
-  };
+  networking?: Omit<PublishedPorts, "ports">;
 }
 
 export interface TaskSpec {
@@ -348,6 +353,12 @@ export interface Network {
   namespace: string;
   jobs: string[];
   internal: boolean;
+}
+
+export interface FloatingAddress {
+  address: string;
+  holders: string[];
+  standby: string[];
 }
 
 export interface Endpoint {

@@ -6,17 +6,21 @@ import { useHasRole, useNamespace } from "../api/session";
 import type { Job, ProjectSummary } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
+import { NodeLinks } from "../components/node-links";
 import { Paged } from "../components/paged";
 import { Table } from "../components/table";
 import { VerdictLine } from "../components/verdict";
 import * as format from "../format";
 import { href, updateQuery, useRoute } from "../router";
-import { JobBadges, progressText } from "./job/summary";
+import { describePorts } from "./job/spec";
+import { codeLines, JobBadges, progressText } from "./job/summary";
 import { PROJECT_LABEL, ProjectActions, ProjectLink, projectOf } from "./project";
 
 const SERVICE_LABEL = "com.docker.compose.service";
 /** Each request makes the agent evaluate the loss of every node. */
 const VERDICT_POLL_MS = 10_000;
+/** The job's page lists the images and ports beyond these. */
+const LINES_MAX = 3;
 
 /** Jobs outside a project come first, under the empty name. */
 function byProject(jobs: Job[]): [string, Job[]][] {
@@ -39,6 +43,17 @@ function JobName({ job }: { job: Job }) {
   );
 }
 
+function Lines({ texts }: { texts: string[] }) {
+  if (texts.length === 0) return null;
+  const hidden = texts.length - LINES_MAX;
+  return (
+    <div>
+      {codeLines(texts.slice(0, LINES_MAX))}
+      {hidden > 0 && <span class="muted">{format.number(hidden)} more</span>}
+    </div>
+  );
+}
+
 function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
   return (
     <div class="jobs">
@@ -50,8 +65,9 @@ function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
           Name: (job) => <JobName job={job} />,
           State: (job) => <JobBadges job={job} />,
           Tasks: progressText,
-          Kind: (job) => job.kind,
-          Owner: (job) => job.owner,
+          Image: ({ outline }) => outline && <Lines texts={outline.images} />,
+          Ports: ({ outline }) => outline && <Lines texts={describePorts(outline)} />,
+          Nodes: ({ outline }) => outline && <NodeLinks names={outline.nodes} />,
           Submitted: (job) => format.ago(job.submitted),
         }}
       />

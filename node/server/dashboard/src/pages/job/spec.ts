@@ -1,6 +1,6 @@
 // Reads a job's stored specification.
 
-import type { JobSpec, TaskSpec } from "../../api/types";
+import type { JobSpec, PublishedPorts, TaskSpec } from "../../api/types";
 
 export function tasksOf(spec?: JobSpec): TaskSpec[] {
   return spec?.groups.flatMap((group) => group.tasks) ?? [];
@@ -12,17 +12,20 @@ export function imagesOf(spec?: JobSpec): string[] {
 }
 
 export function portsOf(spec?: JobSpec): string[] {
-  return tasksOf(spec).flatMap(({ run: { container } }) => {
-    const suffix = (udp: boolean) => (udp ? "/udp" : "");
-    const { ingress = [], routes = [] } = container?.networking ?? {};
-    return [
-      ...ingress.map((port) => `${port.published} → ${port.target}${suffix(port.udp)} (ingress)`),
-      ...(container?.ports ?? []).map(
-        (port) => `${port.host || "dynamic"} → ${port.container}${suffix(port.udp)} (host)`,
-      ),
-      ...routes.map((route) => `${route.host}${route.path} → ${route.port} (route)`),
-    ];
-  });
+  return tasksOf(spec).flatMap(({ run: { container } }) =>
+    describePorts({ ...container?.networking, ports: container?.ports }),
+  );
+}
+
+export function describePorts({ ports = [], ingress = [], routes = [] }: PublishedPorts): string[] {
+  const suffix = (udp: boolean) => (udp ? "/udp" : "");
+  return [
+    ...ingress.map((port) => `${port.published} → ${port.target}${suffix(port.udp)} (ingress)`),
+    ...ports.map(
+      (port) => `${port.host || "dynamic"} → ${port.container}${suffix(port.udp)} (host)`,
+    ),
+    ...routes.map((route) => `${route.host}${route.path} → ${route.port} (route)`),
+  ];
 }
 
 function volumesOf(spec?: JobSpec) {

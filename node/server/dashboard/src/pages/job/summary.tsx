@@ -51,7 +51,7 @@ export function JobBadges({ job }: { job: Job }) {
   );
 }
 
-function codeLines(texts: string[]) {
+export function codeLines(texts: string[]) {
   return (
     texts.length > 0 &&
     texts.map((text) => (

@@ -8,6 +8,7 @@ import { PageHeader } from "../../components/layout";
 import { Paged } from "../../components/paged";
 import * as format from "../../format";
 import { url } from "../../router";
+import { FloatingAddresses } from "./addresses";
 import { Health } from "./health";
 import { InviteAction } from "./invite";
 import { Links } from "./links";
@@ -41,6 +42,7 @@ export function OverviewPage({ status }: { status: Resource<Status> }) {
     <>
       <PageHeader title="Overview">{isAdmin && <InviteAction />}</PageHeader>
       <Health status={status.data} />
+      <FloatingAddresses />
       <Paged<ClusterNode> path={["nodes"]}>
         {(nodes) => (
           <>
