@@ -50,7 +50,7 @@ def unpack_prometheus(root: Path) -> None:
 
 
 def write_config(agents: list[Host], directory: Path) -> Path:
-    """Write the configuration of node/docs/dashboard.md. It verifies the agents' certificates."""
+    """Write the configuration of node/docs/monitoring.md. It verifies the agents' certificates."""
     certificates = directory / "starling.pem"
     certificates.write_text(
         "".join(it.path(it.data / "http-cert.pem").read_text() for it in agents)
