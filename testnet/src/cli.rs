@@ -155,7 +155,10 @@ pub(crate) enum Command {
     /// Build the Debian package
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet deb")]
     Deb(Script),
-    /// Install the package in a Debian guest, then restart the unit and reboot
+    /// Build a signed release for amd64 and arm64
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet release --key my.key")]
+    Release(Script),
+    /// Test the package in an x86-64 or arm64 Debian guest
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet host --firewall ufw")]
     Host(Script),
     /// Upgrade a cluster node by node from an earlier commit

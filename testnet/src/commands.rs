@@ -101,6 +101,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Apps(args) => script::run("apps", args),
         Command::Compare(args) => script::run("compare", args),
         Command::Deb(args) => script::run("deb", args),
+        Command::Release(args) => script::run_without_build("release", args),
         Command::Host(args) => script::run("host", args),
         Command::Upgrade(args) => script::run("upgrade", args),
         Command::Openapi(args) => script::run("openapi", args),

@@ -16,13 +16,27 @@ pub(crate) struct Script {
 
 /// Replaces this process with the script. Builds Starling first unless a binary is named.
 pub(crate) fn run(name: &str, script: &Script) -> Result<Report, Complaint> {
-    let mut command = Command::new("python3");
-    command.args(["-B", "-m", &format!("scripts.{name}")]).args(&script.arguments);
+    let mut command = python(name, script);
     let needs_no_build =
         |word: &String| word.starts_with("--starling") || word == "--help" || word == "-h";
     if !script.arguments.iter().any(needs_no_build) {
         command.arg("--starling").arg(up::starling(None)?);
     }
+    exec(command)
+}
+
+/// Replaces this process with a script that makes its own builds.
+pub(crate) fn run_without_build(name: &str, script: &Script) -> Result<Report, Complaint> {
+    exec(python(name, script))
+}
+
+fn python(name: &str, script: &Script) -> Command {
+    let mut command = Command::new("python3");
+    command.args(["-B", "-m", &format!("scripts.{name}")]).args(&script.arguments);
+    command
+}
+
+fn exec(mut command: Command) -> Result<Report, Complaint> {
     let error = command.env("PYTHONPATH", workspace().join("testnet")).exec();
     Err(Complaint::caused("cannot run python3", &error, "install Python 3.11 or later"))
 }

@@ -1,0 +1,1 @@
+"""Builds releases, and tests their installation. See node/docs/releasing.md."""
