@@ -14,11 +14,9 @@
 //! - Arguments are compared as the kernel takes them, by their low 32 bits: the calls
 //!   in question take an `int`, and garbage above it must neither hide TIOCSTI nor
 //!   refuse an honest call.
-//! - Processes of another architecture (32-bit x86 through `int 0x80` too) are killed,
-//!   and x32 gets ENOSYS. Docker gives them the same list by name; but the 32-bit
-//!   `socketcall` hides its arguments from any filter, and a second list of numbers
-//!   would serve images that nobody runs here. Killed and not refused: a program whose
-//!   every call fails, `exit` included, ends in a crash that explains nothing.
+//! - x32 gets ENOSYS. So does i386's `socketcall` when it creates a socket: it hides the
+//!   address family from a filter, and every 64-bit process can call it. musl then falls
+//!   back to `socket`; glibc does not.
 //! - `ptrace` and `process_vm_*` do not ask for Linux 4.8, before which a tracer got
 //!   past the filter: containers are mounted with calls that came with 5.2.
 //!
@@ -33,7 +31,7 @@ mod table;
 mod tests;
 
 use assembler::{Assembler, Label, Test};
-use table::{CLONE, CLONE3, Call, GROUPS, IOCTL, NONE, PERSONALITY, SOCKET};
+use table::{CLONE, CLONE3, Call, GROUPS, IOCTL, NONE, PERSONALITY, SOCKET, SOCKETCALL};
 
 use crate::capability::{Capability, CapabilitySet};
 
@@ -51,7 +49,7 @@ const ARCHITECTURE: u32 = 4;
 const FIRST: u32 = 16;
 const SECOND: u32 = 24;
 
-/// Highest number that the profile names, on both architectures: `removexattrat`.
+/// Highest number that the profile names, on all architectures: `removexattrat`.
 const LAST: u16 = 466;
 
 /// Address families as bits: those of moby's list. Not among them, besides families
@@ -71,14 +69,22 @@ const TYPING: [u32; 2] = [0x5412, 0x541c];
 /// belongs to the exit signal.
 const NAMESPACES: u32 = 0x7e02_0000;
 
+/// The operation of `socketcall` that creates a socket: linux/net.h.
+const SYS_SOCKET: u32 = 1;
+
+/// ARM's private calls `breakpoint`, `cacheflush` and `set_tls`, which are above all others.
+const ARM_PRIVATE: [u32; 3] = [0xf_0001, 0xf_0002, 0xf_0005];
+
 /// Room for the largest program we build, so that it is allocated once.
-const INSTRUCTIONS: usize = 256;
+const INSTRUCTIONS: usize = 512;
 
 /// An architecture whose call numbers we know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arch {
     X86_64,
     Aarch64,
+    I386,
+    Arm,
 }
 
 impl Arch {
@@ -87,6 +93,16 @@ impl Arch {
         match self {
             Self::X86_64 => 0xc000_003e,
             Self::Aarch64 => 0xc000_00b7,
+            Self::I386 => 0x4000_0003,
+            Self::Arm => 0x4000_0028,
+        }
+    }
+
+    /// The architecture of its 32-bit programs.
+    const fn compat(self) -> Self {
+        match self {
+            Self::X86_64 | Self::I386 => Self::I386,
+            Self::Aarch64 | Self::Arm => Self::Arm,
         }
     }
 }
@@ -126,6 +142,7 @@ enum Verdict {
     Refuse,
     Unknown,
     Socket,
+    Socketcall,
     Personality,
     Ioctl,
     Clone,
@@ -140,6 +157,8 @@ fn container(arch: Arch, caps: CapabilitySet) -> Program {
     let families = runs(|family| FAMILIES >> family & 1 == 1);
     let socket = code.tree(&labelled(&families, allowed, refused));
     let socket = code.load(FIRST, socket);
+    let socketcall = code.branch(Test::Equal, SYS_SOCKET, unknown, allowed);
+    let socketcall = code.load(FIRST, socketcall);
     let personality = code.tree(&labelled(&only(&PERSONALITIES), allowed, refused));
     let personality = code.load(FIRST, personality);
     let ioctl = code.tree(&labelled(&only(&TYPING), refused, allowed));
@@ -151,21 +170,22 @@ fn container(arch: Arch, caps: CapabilitySet) -> Program {
         Verdict::Refuse => refused,
         Verdict::Unknown => unknown,
         Verdict::Socket => socket,
+        Verdict::Socketcall => socketcall,
         Verdict::Personality => personality,
         Verdict::Ioctl => ioctl,
         Verdict::Clone => clone,
     };
-    let mut ranges = Vec::with_capacity(INSTRUCTIONS);
-    let mut before = None;
-    for (number, verdict) in (0..).zip(verdicts(arch, caps)) {
-        if before != Some(verdict) {
-            ranges.push((number, label(verdict)));
-            before = Some(verdict);
+    let mut start = killed;
+    for arch in [arch.compat(), arch] {
+        let mut ranges = Vec::from_iter((0..).zip(verdicts(arch, caps).map(label)));
+        if arch == Arch::Arm {
+            ranges.extend(labelled(&only(&ARM_PRIVATE)[1..], allowed, unknown));
         }
+        ranges.dedup_by_key(|(_, label)| *label);
+        let calls = code.tree(&ranges);
+        let calls = code.load(NUMBER, calls);
+        start = code.branch(Test::Equal, arch.audit(), calls, start);
     }
-    let calls = code.tree(&ranges);
-    let calls = code.load(NUMBER, calls);
-    let start = code.branch(Test::Equal, arch.audit(), calls, killed);
     let start = code.load(ARCHITECTURE, start);
     Program(code.finish(start))
 }
@@ -174,10 +194,7 @@ fn container(arch: Arch, caps: CapabilitySet) -> Program {
 fn verdicts(arch: Arch, caps: CapabilitySet) -> [Verdict; LAST as usize + 2] {
     let mut verdicts = [Verdict::Refuse; LAST as usize + 2];
     let mut set = |call: &Call, verdict| {
-        let number = match arch {
-            Arch::X86_64 => call.x86_64,
-            Arch::Aarch64 => call.aarch64,
-        };
+        let number = call.numbers[arch as usize];
         if number != NONE
             && let Some(slot) = verdicts.get_mut(usize::from(number))
         {
@@ -190,6 +207,7 @@ fn verdicts(arch: Arch, caps: CapabilitySet) -> [Verdict; LAST as usize + 2] {
     }
     let free = held(Some(Capability::SYS_ADMIN));
     set(&SOCKET, Verdict::Socket);
+    set(&SOCKETCALL, Verdict::Socketcall);
     set(&PERSONALITY, Verdict::Personality);
     set(&IOCTL, Verdict::Ioctl);
     set(&CLONE, if free { Verdict::Allow } else { Verdict::Clone });

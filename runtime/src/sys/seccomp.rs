@@ -64,7 +64,7 @@ pub(crate) fn call(number: libc::c_long, args: [u64; 6]) -> Result<libc::c_long,
     if done >= 0 { Ok(done) } else { Err(last_error()) }
 }
 
-/// For tests: a call without arguments as 32-bit x86 makes it; 0 if it succeeded.
+/// For tests: a call without arguments as 32-bit x86 makes it; its error number, or 0.
 #[cfg(all(test, target_arch = "x86_64"))]
 pub(crate) fn call_as_i386(number: u32) -> i32 {
     let result: i32;
@@ -77,5 +77,5 @@ pub(crate) fn call_as_i386(number: u32) -> i32 {
             out("r8") _, out("r9") _, out("r10") _, out("r11") _,
         );
     }
-    i32::from(result < 0)
+    -result.min(0)
 }
