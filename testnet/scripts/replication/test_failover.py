@@ -1,5 +1,6 @@
 """Three hosts lose a node, an agent or a mirror."""
 
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -194,12 +195,15 @@ def test_two_volumes_of_a_job_fail_over_together(cluster):
     assert service.shell(host, "cat /wal/file") == "kept\n"
 
 
-def test_primary_with_full_disk_hands_over(cluster):
+@pytest.mark.parametrize("reserve", [3 * MIB, 8 * MIB])
+def test_primary_with_full_disk_hands_over(cluster, reserve):
+    """Below half of the journal's reserve, the node does not learn that its volume has moved."""
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
     roles.primary.power_off()
     roles.primary.power_on()
+    os.truncate(roles.primary.path(roles.primary.data / "journal.reserve"), reserve)
     with disk_filled(roles.primary):
         roles.primary.up()
         service.expect_on(roles.replica)

@@ -87,6 +87,11 @@ impl Cluster {
         self.conditions(node).any(NodeCondition::is_disk_failure)
     }
 
+    /// Such a node may not be storing its peers' records, so its view is no basis for placement.
+    pub(crate) fn may_be_stale(&self, node: &NodeId) -> bool {
+        self.conditions(node).any(|condition| condition.refusal().is_some())
+    }
+
     /// What a node adds to its bids. It outweighs load and spreading, but not a user's preference.
     pub(crate) fn fitness_price(&self, node: &NodeId) -> u64 {
         if self.conditions(node).any(NodeCondition::affects_tasks) { 400_000 } else { 0 }

@@ -69,7 +69,12 @@ impl Scheduler {
             ))
         };
         let homes = lot.iter().filter_map(home).collect();
-        let homebound = lot.iter().filter(|slot| volumes::awaited_home(cx.cluster, slot).is_some());
+        let homebound = lot.iter().filter(|slot| {
+            // A replicated volume may have moved since. Only the node that has mounted it bids.
+            let is_outdated = cx.cluster.may_be_stale(&cx.cluster.me())
+                && volumes::mirrors::primary(cx.cluster, slot).is_some();
+            !is_outdated && volumes::awaited_home(cx.cluster, slot).is_some()
+        });
         let homebound = homebound.map(|slot| slot.index).collect();
         let excluded = lot.iter().flat_map(|slot| {
             volumes::sibling_writers(cx.cluster, slot)

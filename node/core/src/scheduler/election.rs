@@ -66,7 +66,7 @@ impl Scheduler {
         cluster.is_lost(node)
             || cluster.verdicts().cannot_answer(node)
             || self.silent.contains(node)
-            || cluster.has_failed_disk(node)
+            || cluster.may_be_stale(node)
     }
 
     /// Heirs look after the jobs of those that fell silent.
@@ -92,6 +92,15 @@ impl Scheduler {
         }
         left.into_iter().for_each(|job| out.look_again(job, now.moment));
     }
+}
+
+/// Whether this node leaves a job to a peer with a current view. A released agent would not take it.
+pub(super) fn stands_down(cluster: &Cluster, job: &JobId) -> bool {
+    let takes_over =
+        |node: &NodeId| cluster.stated_conditions(node).is_some() && !cluster.may_be_stale(node);
+    cluster.may_be_stale(&cluster.me())
+        && !placer::waits_for_lost(cluster, job)
+        && cluster.alive().iter().any(takes_over)
 }
 
 /// The node that accepted the job's current version.

@@ -47,7 +47,7 @@ impl Scheduler {
             self.lines.leave(job);
             return;
         }
-        if placer::leaves_placing(cx.cluster, job) {
+        if placer::leaves_placing(cx.cluster, job) || election::stands_down(cx.cluster, job) {
             self.drives.remove(job);
             return self.lines.leave(job);
         }
