@@ -64,14 +64,12 @@ impl Standing {
     /// `None` for a lost node that may be better off than this one.
     fn of(core: &Core, node: &NodeId, card: &NodeCard) -> Option<Self> {
         if core.is_lost(node) {
-            let (lost, alive): (Vec<_>, Vec<_>) =
-                core.state().nodes().partition(|(node, _)| core.is_lost(node));
             // A daemon whose agent has exited still serves, and gives the address up by itself.
             let is_silent = match core.judged_of(node) {
                 Some(judged) => judged.opinion == Opinion::Dead(Cause::Silent),
                 None => core.state().overlay_settings().metered,
             };
-            return (is_silent && core.is_given_up(node) && alive.len() > lost.len())
+            return (is_silent && core.is_given_up(node) && core.is_outlasted(node))
                 .then_some(Self::CutOff);
         }
         Some(match card.emptied {

@@ -244,6 +244,16 @@ impl Liveness {
         self.heard.get(node).map(|heard| now.since(*heard))
     }
 
+    /// Whether a node was still heard well after another fell silent.
+    pub fn outlasted(&self, node: &NodeId, other: &NodeId) -> bool {
+        *node == self.me
+            || self
+                .heard
+                .get(node)
+                .zip(self.heard.get(other))
+                .is_some_and(|(late, early)| *late > *early + SILENT_AFTER)
+    }
+
     /// When somebody would be judged lost next.
     pub fn deadline(&self) -> Option<Moment> {
         let watched = self.heard.iter().filter(|(node, _)| !self.lost.contains_key(node));
@@ -274,6 +284,17 @@ mod tests {
         let mut out = Vec::new();
         liveness.step(Moment(at), &mut out);
         out
+    }
+
+    #[test]
+    fn of_two_nodes_that_fall_silent_together_neither_outlasts_the_other() {
+        let [me, first, second] = [0, 1, 2].map(|number| NodeId::new([number; 32]));
+        let mut liveness = Liveness::new(me, ByNode::default(), ClusterSettings::default());
+        liveness.hear(first, Moment(0));
+        liveness.hear(second, Moment(900));
+        assert!(liveness.outlasted(&me, &first) && !liveness.outlasted(&second, &first));
+        liveness.hear(second, Moment(2500));
+        assert!(liveness.outlasted(&second, &first));
     }
 
     #[test]
