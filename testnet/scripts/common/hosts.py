@@ -24,6 +24,7 @@ HOST_PACKAGES = ["e2fsprogs", "iproute2", "libfuse3-3", "nftables"]
 GATEWAY = "192.0.2.254"
 # Overcommitted, so that placement does not depend on the size of this machine.
 CAPACITY = ["--cpus", "8", "--memory", "8Gi"]
+SILENT_MS = 1500
 
 LOOP_MAJOR = 7
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -172,6 +173,11 @@ class Host(Agent):
 HostKind = Callable[[Path, Path, int, int], Host]
 
 
+def create_lan() -> None:
+    run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
+    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
+
+
 @contextmanager
 def host_cluster(
     binary: Path,
@@ -192,15 +198,14 @@ def host_cluster(
         installed.hardlink_to(binary)
     except OSError:
         shutil.copy(binary, installed)
-    run("ip", "link", "add", "lan", "address", "02:00:00:00:00:fe", "up", "type", "bridge")
-    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "lan")
+    create_lan()
     numbered = zip(range(1, size + 1), kinds or [Host] * size, strict=True)
     hosts = []
     with ExitStack() as cleanup:
         for number, kind in numbered:
             hosts.append(host := kind(installed, scratch, number, disk_bytes))
             cleanup.enter_context(host.cleanup)
-            cleanup.callback(_shut_down, host)
+            cleanup.callback(shut_down, host)
             host.flags = [*host.flags, *flags]
             host.power_on()
         hosts[0].up()
@@ -211,7 +216,7 @@ def host_cluster(
         yield hosts
 
 
-def _shut_down(host: Host) -> None:
+def shut_down(host: Host) -> None:
     try:
         if host.powered:
             # Lets the agent remove its cgroups, which no namespace of the host contains.
@@ -230,13 +235,19 @@ def power_off_together(hosts: Sequence[Host]) -> None:
 
 
 def wait_for_members(hosts: Sequence[Host]) -> None:
-    """Wait until each of the hosts reports all of them as ready."""
+    """Wait until each of the hosts is in contact with all of them.
+
+    Just after a partition, a node can still be listed as ready and be about to time out.
+    """
 
     def connected() -> bool:
         for host in hosts:
-            states = {node["name"]: node["state"] for node in host.listed("nodes")}
+            nodes = {node["name"]: node for node in host.listed("nodes")}
             for peer in hosts:
-                expect(f"{peer.name} as seen by {host.name}", states.get(peer.name), "ready")
+                what, node = f"{peer.name} as seen by {host.name}", nodes.get(peer.name, {})
+                expect(what, node.get("state"), "ready")
+                if node["free"] is None or (node["heard_ms"] or 0) > SILENT_MS:
+                    raise Failure(f"{what} has sent nothing recently")
         return True
 
     wait_until("all nodes to see each other", connected)
