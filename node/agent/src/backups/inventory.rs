@@ -74,7 +74,9 @@ pub(super) fn overlap(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
 /// The manifest without its objects and images, and the objects still encrypted.
 pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<StoredValue>) {
     let (core, state) = (reader.core, reader.core.state());
-    let nodes = state.nodes().map(|(id, card)| (*id, Node::of(card)));
+    let nodes = state
+        .nodes()
+        .map(|(id, card)| (*id, Node::of(card, super::manifest::architecture(core, id))));
     let mut manifest = Manifest {
         format: FORMAT,
         nodes: nodes.collect(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_core::container::{architecture_of, local_architecture};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::labels::Labels;
 use gossip_core::mirror::Replication;
@@ -48,15 +49,26 @@ pub(super) struct Node {
     pub(super) pools: Pools,
     #[serde(default)]
     pub(super) addresses: Vec<String>,
+    #[serde(default)]
+    pub(super) architecture: Option<String>,
+}
+
+/// `None` if the node has not been heard since this agent started.
+pub(super) fn architecture(core: &starling_core::Core, node: &NodeId) -> Option<&'static str> {
+    if *node == core.me() {
+        return Some(local_architecture());
+    }
+    architecture_of(core.advert_of(node)?.details.as_ref()?.platform.as_ref()?)
 }
 
 impl Node {
-    pub(super) fn of(card: &gossip_core::fact::NodeCard) -> Self {
+    pub(super) fn of(card: &gossip_core::fact::NodeCard, architecture: Option<&str>) -> Self {
         Self {
             name: card.name.clone(),
             labels: card.labels.clone(),
             pools: card.pools.clone(),
             addresses: card.addresses.clone(),
+            architecture: architecture.map(str::to_owned),
         }
     }
 }

@@ -6,9 +6,52 @@ use gossip_core::constraint::Constraint;
 use gossip_core::container::{Use, is_guarded};
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
+use gossip_core::spec::reference;
 use starling_core::effect::Description;
 
 use super::manifest::{Manifest, Source};
+
+/// What speaks against a successor because of its architecture, the worse last.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mismatch {
+    /// The old node had this other architecture.
+    Data(String),
+    /// This image uses the old node's data, and does not run on the new one.
+    Image(String),
+}
+
+impl Mismatch {
+    pub(super) fn of(manifest: &Manifest, old: &NodeId, new: Option<&str>) -> Option<Self> {
+        let (new, items) = (new?, manifest.items.iter().filter(|item| item.node == *old));
+        let volumes = BTreeSet::from_iter(
+            items
+                .filter(|item| matches!(item.source, Source::Volume { .. }))
+                .map(|item| item.source.name()),
+        );
+        let users = manifest.jobs.iter().filter(|job| {
+            let mut named = job.spec.groups.iter().flat_map(|group| group.volumes());
+            job.nodes.contains(old)
+                || named.any(|(name, _)| volumes.contains(&reference(&job.spec.namespace, name)))
+        });
+        if let Some(image) =
+            users.flat_map(|job| job.spec.images()).find(|image| !image.runs_on(new))
+        {
+            return Some(Self::Image(image.name.clone()));
+        }
+        manifest.nodes.get(old)?.architecture.clone().filter(|old| old != new).map(Self::Data)
+    }
+
+    pub(super) fn notice(&self, node: &str) -> String {
+        match self {
+            Self::Data(old) => format!(
+                "{node} replaces a node of another architecture ({old}); it may have to pull images, and databases should rebuild their indexes"
+            ),
+            Self::Image(image) => format!(
+                "the saved {image} is not for the architecture of {node}, which gets its data; pull or build it again and redeploy, or move the volume"
+            ),
+        }
+    }
+}
 
 pub(super) struct NodeMap {
     me: NodeId,
@@ -17,9 +60,14 @@ pub(super) struct NodeMap {
 }
 
 impl NodeMap {
-    /// Guarded paths go to `me`, where the caller can allow them. Otherwise a free node of the same name
-    /// is preferred.
-    pub(super) fn new(manifest: &Manifest, me: NodeId, cards: BTreeMap<NodeId, NodeCard>) -> Self {
+    /// Guarded paths go to `me`, where the caller can allow them. Otherwise a node of the same
+    /// architecture is preferred, and among those a free one of the same name.
+    pub(super) fn new(
+        manifest: &Manifest,
+        me: NodeId,
+        cards: BTreeMap<NodeId, NodeCard>,
+        mismatch: impl Fn(&NodeId, &NodeId) -> Option<Mismatch>,
+    ) -> Self {
         let granted = manifest.jobs.iter().filter(|job| {
             job.spec
                 .binds()
@@ -44,6 +92,7 @@ impl NodeMap {
         for old in manifest.nodes.keys() {
             if let Some((new, _)) = namesake(old)
                 && !successors.values().any(|taken| taken == new)
+                && cards.keys().all(|other| mismatch(old, other) >= mismatch(old, new))
             {
                 successors.entry(*old).or_insert(*new);
             }
@@ -66,7 +115,14 @@ impl NodeMap {
                     .map(|(from, _)| 1 + weight(from))
                     .sum::<usize>()
             };
-            successors.insert(*old, cards.keys().copied().min_by_key(load).unwrap_or(me));
+            successors.insert(
+                *old,
+                cards
+                    .keys()
+                    .copied()
+                    .min_by_key(|new| (mismatch(old, new), load(new)))
+                    .unwrap_or(me),
+            );
         }
         Self { me, cards, successors }
     }
@@ -175,6 +231,40 @@ impl NodeMap {
             .parse()
             .ok(),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::manifest::Node;
+
+    #[test]
+    fn the_architecture_outranks_the_name() {
+        let [old, namesake, other] = [1, 2, 3].map(|number| NodeId::new([number; 32]));
+        let (_, chain) =
+            gossip_core::grant::Chain::found(&gossip_core::sign::Key::from_seed([1; 32]), 0);
+        let capacity = gossip_core::resources::Resources::default();
+        let card = |name: &str| {
+            let fields = serde_json::json!({
+                "name": name, "addresses": [], "capacity": capacity, "chain": chain,
+                "version": "", "enforces_limits": true,
+            });
+            serde_json::from_value::<NodeCard>(fields).expect("a card")
+        };
+        for (saved, successor) in
+            [(Some("amd64"), other), (Some("arm64"), namesake), (None, namesake)]
+        {
+            let manifest = Manifest {
+                nodes: [(old, Node::of(&card("a"), saved))].into(),
+                ..Manifest::default()
+            };
+            let cards = [(namesake, card("a")), (other, card("b"))].into();
+            let map = NodeMap::new(&manifest, namesake, cards, |old, new| {
+                Mismatch::of(&manifest, old, Some(if *new == namesake { "arm64" } else { "amd64" }))
+            });
+            assert_eq!(map.get(&old), successor, "{saved:?}");
         }
     }
 }

@@ -28,7 +28,7 @@ use starling_core::effect::{Ack, Description};
 
 use super::manifest::{Content, Item, Manifest, Outcome, Source, name_of};
 use super::moves::Record;
-use super::node_map::NodeMap;
+use super::node_map::{Mismatch, NodeMap};
 use super::operation::{Call, Progress};
 use super::repository::Repository;
 use super::repository::health::{self, Health};
@@ -330,7 +330,23 @@ impl Restore {
         if origin.is_drill {
             self.backups.begin_drill(&self.principal, &origin).await?;
         }
-        let mut nodes = NodeMap::new(&manifest, agent.facts.node, self.cards.clone());
+        let known =
+            |core: &Core, _| {
+                BTreeMap::from_iter(core.state().nodes().filter_map(|(node, _)| {
+                    Some((*node, super::manifest::architecture(core, node)?))
+                }))
+            };
+        let architectures = agent.store.look(known).await?;
+        let mismatch = |old: &NodeId, new: &NodeId| {
+            Mismatch::of(&manifest, old, architectures.get(new).copied())
+        };
+        let mut nodes = NodeMap::new(&manifest, agent.facts.node, self.cards.clone(), mismatch);
+        self.report.notices.extend(
+            nodes
+                .successors
+                .iter()
+                .filter_map(|(old, new)| Some(mismatch(old, new)?.notice(nodes.name(old)))),
+        );
         let renamed = manifest.nodes.iter().filter(|(old, node)| nodes.name(old) != node.name);
         self.report
             .notices

@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use gossip_core::container::architecture_of;
 use runtime::image::Reference;
 use starling_api::file::compose::{Build, interpolate};
 use starling_api::types::Complaint;
@@ -19,8 +20,11 @@ use tokio_util::io::ReaderStream;
 
 /// The cluster's images, as the caller reaches them.
 pub trait Store {
-    /// The id of the image with this name, if the cluster has it.
-    fn id_of(&mut self, name: &str) -> impl Future<Output = Option<String>>;
+    /// The image with this name, if the cluster has it.
+    fn find(
+        &mut self,
+        name: &str,
+    ) -> impl Future<Output = Option<starling_api::image_types::ImageView>>;
     /// Writes an archive as `docker save` does.
     fn save(&mut self, name: &str, to: &Path) -> impl Future<Output = Result<(), Complaint>>;
 }
@@ -98,10 +102,16 @@ impl Builder {
         self,
         (written, name): (&str, &str),
         store: &mut impl Store,
-        (directory, pull): (&Path, bool),
+        (directory, build): (&Path, &Build),
     ) -> Result<Vec<String>, Complaint> {
         let Ok(reference) = name.parse::<Reference>() else { return Ok(Vec::new()) };
-        let id = if pull || self == Self::BuildKit { None } else { store.id_of(name).await };
+        let image =
+            if build.pull || self == Self::BuildKit { None } else { store.find(name).await };
+        // A base of another architecture would give an image that cannot run where it claims to.
+        let wanted = build.platform.as_deref().and_then(architecture_of);
+        let image =
+            image.filter(|image| wanted.is_none() || architecture_of(&image.platform) == wanted);
+        let id = image.map(|image| image.id.to_string());
         let file = directory.join("base.tar");
         let path = file.to_string_lossy();
         // Some versions of Buildah look a base up before they expand its arguments, and some after.
@@ -221,8 +231,7 @@ pub async fn run(
     let path = archive.to_string_lossy().into_owned();
     let mut arguments = builder.arguments(build, &dockerfile, (&id_file, &path));
     for (written, name) in base_images(&String::from_utf8_lossy(&text), &build.args) {
-        let offered =
-            builder.offer((&written, &name), store, (directory.path(), build.pull)).await?;
+        let offered = builder.offer((&written, &name), store, (directory.path(), build)).await?;
         arguments.splice(1..1, offered.into_iter().map(OsString::from));
     }
     if builder == Builder::Buildah

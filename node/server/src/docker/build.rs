@@ -45,15 +45,13 @@ fn failed(error: io::Error) -> Complaint {
 }
 
 impl Store for Call {
-    async fn id_of(&mut self, name: &str) -> Option<String> {
+    async fn find(&mut self, name: &str) -> Option<starling_api::image_types::ImageView> {
         Some(
             self.service
                 .inspect_image(&self.principal, Named { name: name.to_owned() })
                 .await
                 .ok()?
-                .image
-                .id
-                .to_string(),
+                .image,
         )
     }
 

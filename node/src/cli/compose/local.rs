@@ -76,7 +76,7 @@ pub(super) async fn prepare(
         let Some(build) = &job.build else { continue };
         if builds == Builds::All
             || build.always
-            || Cluster(client).id_of(&build.tags[0]).await.is_none()
+            || Cluster(client).find(&build.tags[0]).await.is_none()
         {
             out.note(&format!("{}: building {}", job.service, build.tags[0]));
             build::image(build, client, out).await?;

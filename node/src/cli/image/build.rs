@@ -5,12 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
+use gossip_core::container::{architecture_of, local_architecture};
 use starling_agent::images::build::{self, Store};
 use starling_api::file::compose::Build;
 use starling_api::image_types::ImageDetail;
 use starling_api::job::listed::Pair;
 use starling_api::job::{variable, variables};
 use starling_api::types::Complaint;
+use starling_core::view::{Listing, NodeView};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 
@@ -43,7 +45,7 @@ pub(crate) struct BuildArgs {
     /// Stop at this stage
     #[arg(long, value_name = "STAGE")]
     target: Option<String>,
-    /// Build for this platform, such as linux/arm64
+    /// Build for this platform, such as linux/arm64 [default: this host's if a node has it, or else the nodes']
     #[arg(long)]
     platform: Option<String>,
     /// Expose a secret to RUN --mount=type=secret
@@ -86,6 +88,15 @@ pub(in crate::cli) async fn image(
     client: &mut Client,
     out: Output,
 ) -> Result<Done, Failed> {
+    let mut build = build.clone();
+    if build.platform.is_none() {
+        let nodes: Listing<NodeView> = client.get("/v1/nodes").await?.parse()?;
+        build.platform =
+            foreign_platform(nodes.items.into_iter().filter_map(|node| node.details?.platform));
+        if let Some(platform) = &build.platform {
+            out.note(&format!("building for {platform}, the platform of the nodes; RUN needs qemu-user-static on this host"));
+        }
+    }
     let (output, mut pieces) = mpsc::channel(16);
     let show = async {
         let (mut kept, mut stderr) = (Vec::new(), tokio::io::stderr());
@@ -99,7 +110,7 @@ pub(in crate::cli) async fn image(
         }
         kept
     };
-    let building = async { build::run(build, &mut Cluster(client), &{ output }).await };
+    let building = async { build::run(&build, &mut Cluster(client), &{ output }).await };
     let (built, last_output) = tokio::join!(building, show);
     let built = built.map_err(|it| {
         if last_output.is_empty() { it } else { it.because(String::from_utf8_lossy(&last_output)) }
@@ -126,12 +137,20 @@ pub(in crate::cli) async fn image(
     Ok(done)
 }
 
+/// The platform of the nodes, if none of them could run what this host builds by default.
+fn foreign_platform(nodes: impl Iterator<Item = String>) -> Option<String> {
+    let all = Vec::from_iter(nodes.filter_map(|platform| architecture_of(&platform)));
+    all.first()
+        .filter(|_| !all.contains(&local_architecture()))
+        .map(|architecture| format!("linux/{architecture}"))
+}
+
 pub(in crate::cli) struct Cluster<'a>(pub(in crate::cli) &'a mut Client);
 
 impl Store for Cluster<'_> {
-    async fn id_of(&mut self, name: &str) -> Option<String> {
+    async fn find(&mut self, name: &str) -> Option<starling_api::image_types::ImageView> {
         let answer = self.0.get(&format!("/v1/images/inspect?name={}", query(name))).await.ok()?;
-        Some(answer.parse::<ImageDetail>().ok()?.image.id.to_string())
+        Some(answer.parse::<ImageDetail>().ok()?.image)
     }
 
     async fn save(&mut self, name: &str, to: &Path) -> Result<(), Complaint> {
@@ -149,5 +168,23 @@ impl Store for Cluster<'_> {
                 Complaint::new("build_failed", format!("cannot fetch the base image {name}"))
             })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_targets_the_nodes_unless_one_has_this_hosts_architecture() {
+        let of =
+            |nodes: &[&str]| foreign_platform(nodes.iter().map(|name| format!("linux/{name}")));
+        let (machine, other) = if local_architecture() == "amd64" {
+            ("aarch64", "linux/arm64")
+        } else {
+            ("x86_64", "linux/amd64")
+        };
+        assert_eq!(of(&[machine]).as_deref(), Some(other));
+        assert_eq!((of(&["aarch64", "x86_64"]), of(&[])), (None, None));
     }
 }

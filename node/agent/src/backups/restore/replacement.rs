@@ -16,9 +16,10 @@ use starling_api::volumes::{CopyRole, CopyView, VolumeView};
 
 use super::available;
 use crate::backups::inventory::{self, overlap};
+use crate::backups::manifest::architecture;
 use crate::backups::manifest::{DataId, Item, Job, Manifest, Node, Outcome, Source, name_of};
 use crate::backups::moves::Record;
-use crate::backups::node_map::NodeMap;
+use crate::backups::node_map::{Mismatch, NodeMap};
 use crate::backups::repository::{Backup, Quality};
 use crate::backups::restore_jobs::{missing_path, relocate};
 use crate::error::ServiceError;
@@ -93,7 +94,8 @@ impl Replacement {
         let (core, state) = (reader.core, reader.core.state());
         let (card, volumes) = (state.node(&old).ok_or(crate::error::Gone)?, core.volume_views());
         let (mut manifest, _) = inventory::take(reader, &[]);
-        manifest.nodes = [(old, Node::of(card))].into();
+
+        manifest.nodes = [(old, Node::of(card, architecture(core, &old)))].into();
         manifest
             .items
             .retain(|item| item.node == old && matches!(item.source, Source::Path { .. }));
@@ -272,6 +274,8 @@ impl Replacement {
         };
         let is_too_small =
             |node: &NodeId| free(node).is_some_and(|free| free < needed + FULL_BELOW_BYTES);
+        let mismatch =
+            |node: &NodeId| Mismatch::of(&self.manifest, &self.old, architecture(core, node));
         let (wanted, mut order) = (named.or(begun), Vec::from_iter(cards.keys().copied()));
         order.sort_by_key(|node| {
             let (card, is_unfit) = (&cards[node], core.node_conditions(node).next().is_some());
@@ -279,6 +283,7 @@ impl Replacement {
             let suits = (
                 self.rival_copy(node, volumes).is_some() || is_too_small(node),
                 !may_have_paths(node),
+                mismatch(node),
                 card.witness || card.cordoned,
                 is_unfit,
                 card.name != self.manifest.node_name(&self.old),
@@ -316,6 +321,7 @@ impl Replacement {
         if let Some(path) = guarded.as_ref().filter(|_| !may_have_paths(&self.new)) {
             return Err(crate::jobs::grants::denial("the restore", path, &name));
         }
+        self.notices.extend(mismatch(&self.new).map(|mismatch| mismatch.notice(&name)));
         if self.record.new.replace(self.new) != Some(self.new) && !self.record.has_moved_jobs {
             self.record.paths.clear();
         }
