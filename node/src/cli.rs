@@ -192,7 +192,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
                     .hint("run this command there, without --peer or --context")
                     .into(),
             ),
-            Command::Doctor | Command::Runtime { .. } => {
+            Command::Doctor { .. } | Command::Runtime { .. } => {
                 Err(Complaint::new("local_only", "cannot check a host remotely")
                     .hint("run this command there, without --peer or --context")
                     .into())
@@ -213,7 +213,14 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
         Command::Agent(args) => up::agent(args, &places),
         Command::AgentStart(args) => up::agent_start(args, &places),
         Command::Service(command) => service::run(command, &places, out),
-        Command::Doctor => doctor::run(&places, out),
+        Command::Doctor { peers } => {
+            if peers {
+                doctor::run_on_peers(&places, out)
+            } else {
+                doctor::run(&places, out)
+            }
+        }
+        Command::DialStdio => block_on(crate::client::stdio::relay(places.socket_to_ask())),
         Command::Backup(BackupArgs { file: Some(file), command: None }) => {
             block_on(backup::back_up(&file, &places, out))
         }
@@ -228,15 +235,17 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
         command => {
             let is_named =
                 [&data, &socket].into_iter().flatten().any(|path| !path.as_os_str().is_empty());
-            match (!is_named && context.is_none())
+            let saved = (!is_named && context.is_none())
                 .then(|| contexts::default(places.is_node()))
-                .flatten()
-            {
-                Some(name) => block_on(ask_remote(command, Door::remote(Some(&name), None), out)),
-                None => {
-                    let mut client = Client::new(Door::Unix(places.socket_to_ask().to_owned()));
-                    block_on(ask(command, &mut client, out))
+                .flatten();
+            let local = Door::Unix(places.socket_to_ask().to_owned());
+            match (saved.map(|name| Door::remote(Some(&name), None)), command) {
+                (door, Command::Node { command: Some(node::NodeCommand::Add(args)) }) => {
+                    let has_agent = is_named || context.is_some() || places.is_node();
+                    block_on(node::add::run(*args, door.or(has_agent.then_some(local)), out))
                 }
+                (Some(door), command) => block_on(ask_remote(command, door, out)),
+                (None, command) => block_on(ask(command, &mut Client::new(local), out)),
             }
         }
     }
@@ -328,7 +337,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Login(_)
         | Command::Context { .. }
         | Command::Restore(_)
-        | Command::Doctor
+        | Command::Doctor { .. }
+        | Command::DialStdio
         | Command::Runtime { .. }
         | Command::Demo { .. }
         | Command::Schema

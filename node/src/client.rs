@@ -9,10 +9,13 @@
 
 pub(crate) mod contexts;
 pub(crate) mod door;
+pub(crate) mod endpoint;
 pub(crate) mod jobs;
 pub(crate) mod lines;
-mod login;
+pub(crate) mod login;
 pub(crate) mod remote;
+pub(crate) mod ssh;
+pub(crate) mod stdio;
 
 use std::io;
 use std::time::Duration;
@@ -158,6 +161,12 @@ impl Client {
         self.ack = ack;
     }
 
+    /// Connects without the time limit of a request, because `ssh` may be asking the user.
+    pub(crate) async fn connect(&mut self) -> Result<(), Failed> {
+        self.idle = Some(connect(&self.door).await?);
+        Ok(())
+    }
+
     /// Where it asks.
     pub(crate) fn door(&self) -> &Door {
         &self.door
@@ -272,7 +281,11 @@ impl Client {
                     Complaint::new("bad_request", "cannot encode the request").because(error),
                 )
             })?;
-            let answer = connection.sender.send_request(request).await.map_err(broken)?;
+            let answer = connection
+                .sender
+                .send_request(self.door.authorized(request))
+                .await
+                .map_err(broken)?;
             if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
                 return Err(refused(answer).await);
             }
@@ -331,7 +344,8 @@ impl Client {
         let request = request.body(body).map_err(|error| {
             Failed::from(Complaint::new("bad_request", "cannot encode the request").because(error))
         })?;
-        let answer = connection.sender.send_request(request).await.map_err(broken)?;
+        let answer =
+            connection.sender.send_request(self.door.authorized(request)).await.map_err(broken)?;
         Ok((answer, connection))
     }
 }

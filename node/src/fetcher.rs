@@ -134,7 +134,7 @@ fn copy(source: &str, ca_bundle: Option<&Path>, sink: &mut Watched) -> Outcome {
 }
 
 /// It trusts the authorities of the node and of the image, and uses the task's proxy variables.
-fn http_client(ca_bundle: Option<&Path>) -> ureq::Agent {
+pub(crate) fn http_client(ca_bundle: Option<&Path>) -> ureq::Agent {
     let found = [
         rustls_native_certs::load_native_certs(),
         rustls_native_certs::load_certs_from_paths(ca_bundle, None),

@@ -59,6 +59,10 @@ pub enum Kind {
     Cron,
     /// An iptables match extension.
     Xtables,
+    /// The address of an SSH host.
+    SshAddress,
+    /// The manifest of a release.
+    Release,
     /// A dnsmasq configuration.
     Dnsmasq,
     /// A frame of a volume transfer.
@@ -154,6 +158,8 @@ impl Input {
             Kind::Platform,
             Kind::Cron,
             Kind::Xtables,
+            Kind::SshAddress,
+            Kind::Release,
             Kind::Dnsmasq,
             Kind::VolumeFrame,
             Kind::Edits,
@@ -201,6 +207,8 @@ impl Kind {
             Self::Platform => "platform",
             Self::Cron => "cron",
             Self::Xtables => "xtables",
+            Self::SshAddress => "ssh-address",
+            Self::Release => "release",
             Self::Dnsmasq => "dnsmasq",
             Self::VolumeFrame => "volume-frame",
             Self::Edits => "edits",
@@ -263,6 +271,8 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Edits => parsers::frame(bytes, runtime::volume::edits::reencode_list),
         Kind::MirrorFrame => parsers::frame(bytes, mirror::reencode_frame),
         Kind::MirrorIntent => parsers::frame(bytes, mirror::reencode_intent),
+        Kind::SshAddress => parsers::remote::ssh_address(&String::from_utf8_lossy(bytes)),
+        Kind::Release => parsers::remote::manifest(bytes),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),

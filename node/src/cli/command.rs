@@ -377,7 +377,11 @@ pub(super) enum Command {
     /// Check this host's configuration and suggest fixes
     #[command(after_help = "Examples:\n  starling doctor\n  \
         starling doctor --json | jq -r '.findings[] | select(.state != \"ok\") | .fix'")]
-    Doctor,
+    Doctor {
+        /// Instead, test the ports between this node and the other members
+        #[arg(long)]
+        peers: bool,
+    },
     /// Inspect this host's container runtime
     #[command(
         hide = true,
@@ -404,4 +408,7 @@ pub(super) enum Command {
     /// One task of the demo's array
     #[command(hide = true)]
     PiSlice,
+    /// Relay standard input and output to the agent, for an SSH context
+    #[command(hide = true)]
+    DialStdio,
 }

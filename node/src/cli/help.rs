@@ -60,11 +60,53 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
 ];
 
+/// The flags that `run --help` lists first.
+const COMMON_RUN_FLAGS: [(&str, &str); 20] = [
+    ("detach", "Run in the background"),
+    ("name", "Name the job"),
+    ("rm", "Remove the job when it ends"),
+    ("interactive", "Keep standard input open"),
+    ("tty", "Allocate a terminal"),
+    ("env", "Set an environment variable"),
+    ("publish", "Publish a port, as in 8080:80"),
+    ("route", "Serve a host name over HTTP or HTTPS"),
+    ("volume", "Mount a volume or a path, as in data:/data"),
+    ("secret", "Provide a secret"),
+    ("replicas", "Keep this many replicas running"),
+    ("restart", "Set the restart policy"),
+    ("health-cmd", "Check the task's health with a command"),
+    ("cpus", "Limit the CPUs"),
+    ("memory", "Limit the memory, as in 512m"),
+    ("constraint", "Run only on matching nodes"),
+    ("user", "Run as this user"),
+    ("entrypoint", "Replace the image's entrypoint"),
+    ("cron", "Run on a schedule"),
+    ("exec", "Run a program of the node instead of an image"),
+];
+
+fn common_flags_first(run: Command) -> Command {
+    let mut flags = String::new();
+    for (name, help) in COMMON_RUN_FLAGS {
+        let Some(arg) = run.get_arguments().find(|arg| arg.get_long() == Some(name)) else {
+            continue;
+        };
+        let short = arg.get_short().map_or(String::new(), |short| format!("-{short},"));
+        let value = arg
+            .get_value_names()
+            .and_then(<[_]>::first)
+            .filter(|_| arg.get_action().takes_values());
+        let long = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
+        let _infallible = writeln!(flags, "  {short:3} --{long:<24}{help}");
+    }
+    run.help_template(format!(
+        "{{about}}\n\nUsage: {{usage}}{{after-help}}\n\nCommon options:\n{flags}\n{{all-args}}"
+    ))
+}
+
 /// Gives the command its help.
 pub(crate) fn grouped(command: Command) -> Command {
     let text = text(&command);
-    command.help_template(format!(
-        "{{about}}\nUsage: starling [OPTIONS] COMMAND …\n\n{text}Global options:\n{{options}}\n\n\
+    command.mut_subcommand("run", common_flags_first).help_template(format!("{{about}}\nUsage: starling [OPTIONS] COMMAND …\n\n{text}Global options:\n{{options}}\n\n\
          `starling COMMAND --help` has examples. First: starling up && starling run --exec -- echo hello\n"
     ))
 }
@@ -110,6 +152,17 @@ mod tests {
         let help = command().render_help().to_string();
         assert!(help.lines().count() <= 80, "{} lines\n{help}", help.lines().count());
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
+    }
+
+    #[test]
+    fn the_help_of_run_starts_with_examples_and_common_flags() {
+        let help =
+            command().find_subcommand_mut("run").expect("run").render_long_help().to_string();
+        let start = Vec::from_iter(help.lines().take(32)).join("\n");
+        assert!(start.contains("starling run -d"), "{start}");
+        for (name, _) in COMMON_RUN_FLAGS {
+            assert!(start.contains(&format!("--{name} ")), "{name}");
+        }
     }
 
     #[test]

@@ -8,6 +8,6 @@ mod listeners;
 pub(crate) mod paths;
 pub(crate) mod plan;
 pub(crate) mod service;
-mod settings;
+pub(crate) mod settings;
 mod subnet;
 pub(crate) mod up;

@@ -11,7 +11,7 @@ use starling_api::types::Complaint;
 use crate::cli::errors::Failed;
 
 /// Commands that users never type. Other hidden commands are hidden only to keep `--help` short.
-const INTERNAL: [&str; 3] = ["agent-start", "pi-slice", "generate-docs"];
+const INTERNAL: [&str; 4] = ["agent-start", "dial-stdio", "pi-slice", "generate-docs"];
 
 const REGENERATE: &str = "cargo run -- generate-docs --markdown node/docs/cli.md";
 

@@ -3,7 +3,7 @@
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const COMMIT: &str = env!("BUILD_COMMIT");
 pub(super) const FULL: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 

@@ -21,7 +21,7 @@ use starling_core::view::{Listing, NodeView};
 
 use super::Client;
 use super::door::Door;
-use super::login::Login;
+use super::login::Context;
 use crate::cli::errors::Failed;
 
 /// The name of this host's agent.
@@ -32,7 +32,7 @@ const CHOSEN: &str = "context";
 const SAVED: &str = "contexts";
 const ADDRESSES_MAX: usize = 32;
 
-fn directory() -> Result<PathBuf, Complaint> {
+pub(crate) fn directory() -> Result<PathBuf, Complaint> {
     let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let config = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")));
     config.map(|config| config.join("starling")).ok_or_else(|| {
@@ -45,7 +45,7 @@ fn relative(name: &str) -> PathBuf {
     Path::new(SAVED).join(format!("{name}.json"))
 }
 
-fn not_saved(error: io::Error) -> Complaint {
+pub(crate) fn not_saved(error: io::Error) -> Complaint {
     Complaint::new("not_saved", "cannot change the saved contexts")
         .because(error)
         .hint("check the permissions of ~/.config/starling")
@@ -54,7 +54,7 @@ fn not_saved(error: io::Error) -> Complaint {
 /// The name of the login that a released client has saved.
 fn unmoved(directory: &Path) -> Option<String> {
     let path = Some(directory.join(LATEST)).filter(|path| latest_link(path).is_none())?;
-    Some(Login::load(&path).ok()?.cluster.short())
+    Some(Context::load(&path).ok()?.cluster().short())
 }
 
 fn latest_link(path: &Path) -> Option<String> {
@@ -78,9 +78,13 @@ fn path_of(name: &str) -> Result<PathBuf, Complaint> {
     )
 }
 
+pub(crate) fn exists(name: &str) -> bool {
+    path_of(name).is_ok()
+}
+
 /// Without a name, the latest login or choice.
-pub(super) fn load(name: Option<&str>) -> Result<Login, Complaint> {
-    Login::load(&name.map_or_else(|| Ok(directory()?.join(LATEST)), path_of)?)
+pub(crate) fn load(name: Option<&str>) -> Result<Context, Complaint> {
+    Context::load(&name.map_or_else(|| Ok(directory()?.join(LATEST)), path_of)?)
 }
 
 /// The context of a command that names none. `None` is this host's agent.
@@ -92,7 +96,7 @@ pub(crate) fn default(is_node: bool) -> Option<String> {
     }
 }
 
-pub(crate) fn all() -> Result<BTreeMap<String, Login>, Complaint> {
+pub(crate) fn all() -> Result<BTreeMap<String, Context>, Complaint> {
     let directory = directory()?;
     let files = fs::read_dir(directory.join(SAVED)).into_iter().flatten().flatten();
     let names =
@@ -100,19 +104,19 @@ pub(crate) fn all() -> Result<BTreeMap<String, Login>, Complaint> {
     names.chain(unmoved(&directory)).map(|name| Ok((name.clone(), load(Some(&name))?))).collect()
 }
 
-/// Refuses a name that is invalid, or that has the key of another cluster.
-pub(crate) fn check_free(name: &str, cluster: ClusterId) -> Result<(), Complaint> {
+/// Refuses a name that is invalid, or that has the key of another cluster. `None` is a new cluster.
+pub(crate) fn check_free(name: &str, cluster: Option<ClusterId>) -> Result<(), Complaint> {
     let why = match check_name(name) {
         Err(error) => error.to_string(),
         Ok(()) if name == LOCAL => "it is the name of this host's agent".to_owned(),
-        Ok(()) if load(Some(name)).is_ok_and(|login| login.cluster != cluster) => {
+        Ok(()) if load(Some(name)).is_ok_and(|login| Some(login.cluster()) != cluster) => {
             "the login of another cluster has it".to_owned()
         }
         Ok(()) => return directory().map(drop),
     };
     Err(Complaint::new("usage", format!("a context cannot be named {name:?}"))
         .because(why)
-        .hint("choose another --name"))
+        .hint("choose another name"))
 }
 
 fn move_released_login(directory: &Path) -> Result<(), Complaint> {
@@ -130,7 +134,7 @@ fn link(directory: &Path, name: &str) -> Result<(), Complaint> {
 }
 
 /// Saves a login as the latest one. It replaces a remote context that was chosen.
-pub(crate) fn add(name: &str, login: &Login) -> Result<PathBuf, Complaint> {
+pub(crate) fn add(name: &str, login: &Context) -> Result<PathBuf, Complaint> {
     let directory = directory()?;
     move_released_login(&directory)?;
     let path = directory.join(relative(name));
@@ -181,13 +185,13 @@ fn operator_addresses(node: &NodeView) -> Vec<SocketAddr> {
 /// Connects, and saves the addresses of the current members for the next command. It does nothing
 /// for a client that was given an address.
 pub(crate) async fn learn_members(client: &mut Client) -> Result<(), Failed> {
-    let Door::Peer(peer) = client.door().clone() else { return Ok(()) };
+    let Door::Peer(peer) = client.door().clone() else { return client.connect().await };
     let Some(name) = peer.context.as_deref().filter(|_| peer.address.is_none()) else {
         return Ok(());
     };
     let nodes: Listing<NodeView> = client.get("/v1/nodes").await?.parse()?;
     let path = path_of(name)?;
-    let mut login = Login::load(&path)?;
+    let Context::Operator(mut login) = Context::load(&path)? else { return Ok(()) };
     // Each member's best address comes before any member's second one.
     let ranked =
         nodes.items.iter().flat_map(|node| operator_addresses(node).into_iter().enumerate());
@@ -206,7 +210,7 @@ pub(crate) async fn learn_members(client: &mut Client) -> Result<(), Failed> {
         }
     }
     if std::mem::replace(&mut login.addresses, addresses) != login.addresses {
-        let _works_without_them = login.save(&path);
+        let _works_without_them = Context::Operator(login).save(&path);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! The Unix socket of this host's agent, or a peer's door over QUIC, where each
 //! HTTP connection is a stream of one connection that is made at the first
-//! need. Nothing above this file knows the difference.
+//! need, or an SSH or HTTPS endpoint. Nothing above this file knows the difference.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,8 @@ use tokio::sync::OnceCell;
 
 use crate::cli::errors::Failed;
 use crate::client::contexts;
+use crate::client::endpoint::{Endpoint, Endpoints};
+use crate::client::login::Context;
 use crate::client::remote::Remote;
 
 /// Both directions of one connection.
@@ -29,6 +31,14 @@ pub(crate) enum Door {
     Unix(PathBuf),
     /// A peer, from afar.
     Peer(Arc<Peer>),
+    /// A cluster behind SSH or HTTPS.
+    Endpoints(Arc<Dialer>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Dialer {
+    all: Endpoints,
+    chosen: OnceCell<Endpoint>,
 }
 
 /// A remote cluster, and the connection to it once there is one.
@@ -43,7 +53,13 @@ pub(crate) struct Peer {
 
 impl Peer {
     async fn connect(&self) -> Result<Remote, Complaint> {
-        let login = contexts::load(self.context.as_deref())?;
+        let Context::Operator(login) = contexts::load(self.context.as_deref())? else {
+            return Err(Complaint::new(
+                "usage",
+                "--peer needs an operator's login, and this context uses SSH or HTTPS",
+            )
+            .hint("leave --peer out, or choose a context that `starling login` saved"));
+        };
         match &self.address {
             Some(address) => Remote::connect(&login, address).await,
             None => Remote::connect_any(&login).await,
@@ -56,12 +72,31 @@ impl Door {
     pub(crate) fn unconnected(&self) -> Self {
         match self {
             Door::Unix(_) => self.clone(),
+            Door::Endpoints(dialer) => Self::endpoints(dialer.all.clone()),
             Door::Peer(peer) => Self::remote(peer.context.as_deref(), peer.address.as_deref()),
         }
     }
 
+    pub(crate) fn endpoints(all: Endpoints) -> Self {
+        Self::Endpoints(Arc::new(Dialer { all, chosen: OnceCell::new() }))
+    }
+
+    /// Adds the headers that the open connection needs.
+    pub(crate) fn authorized<B>(&self, mut request: hyper::Request<B>) -> hyper::Request<B> {
+        if let Door::Endpoints(dialer) = self
+            && let Some(Endpoint::Https(https)) = dialer.chosen.get()
+        {
+            request.headers_mut().extend(https.headers.clone());
+        }
+        request
+    }
+
     /// Another host's agent, by the login of a context.
     pub(crate) fn remote(context: Option<&str>, address: Option<&str>) -> Self {
+        if let (Ok(Context::Endpoints { endpoints, .. }), None) = (contexts::load(context), address)
+        {
+            return Self::endpoints(endpoints);
+        }
         let (context, address) = (context.map(str::to_owned), address.map(str::to_owned));
         Self::Peer(Arc::new(Peer { context, address, remote: OnceCell::new() }))
     }
@@ -73,6 +108,19 @@ impl Door {
                 Ok(stream) => Ok(Box::new(stream)),
                 Err(error) => Err(unreachable(path, &error).into()),
             },
+            Door::Endpoints(dialer) => {
+                let mut first = None;
+                let connect = async || {
+                    let (endpoint, stream) = dialer.all.connect().await?;
+                    first = Some(stream);
+                    Ok::<_, Complaint>(endpoint)
+                };
+                let endpoint = dialer.chosen.get_or_try_init(connect).await?;
+                match first {
+                    Some(stream) => Ok(stream),
+                    None => Ok(endpoint.open().await?),
+                }
+            }
             Door::Peer(peer) => {
                 let remote = peer.remote.get_or_try_init(|| peer.connect()).await?;
                 Ok(Box::new(remote.open().await?))
@@ -84,12 +132,12 @@ impl Door {
     pub(crate) fn local(&self) -> Option<&Path> {
         match self {
             Door::Unix(path) => Some(path),
-            Door::Peer(_) => None,
+            Door::Peer(_) | Door::Endpoints(_) => None,
         }
     }
 }
 
-fn unreachable(path: &Path, error: &io::Error) -> Complaint {
+pub(super) fn unreachable(path: &Path, error: &io::Error) -> Complaint {
     let complaint = Complaint::new("unreachable", "cannot connect to an agent on this host");
     let at = path.display();
     match error.kind() {

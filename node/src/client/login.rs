@@ -14,6 +14,8 @@ use gossip_core::sign::Key;
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
 
+use super::endpoint::Endpoints;
+
 /// The largest file that is looked at.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
@@ -42,6 +44,29 @@ impl Login {
     /// The operator's key.
     pub(crate) fn key(&self) -> Key {
         Key::from_seed(*self.seed.as_bytes())
+    }
+}
+
+/// The file of one context.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged, expecting = "the file is not a saved context")]
+pub(crate) enum Context {
+    Operator(Login),
+    Endpoints { cluster: ClusterId, endpoints: Endpoints },
+}
+
+impl Context {
+    pub(crate) fn cluster(&self) -> ClusterId {
+        match self {
+            Self::Operator(Login { cluster, .. }) | Self::Endpoints { cluster, .. } => *cluster,
+        }
+    }
+
+    pub(crate) fn into_addresses(self) -> Vec<String> {
+        match self {
+            Self::Operator(login) => login.addresses,
+            Self::Endpoints { endpoints, .. } => endpoints.urls,
+        }
     }
 
     /// Reads what an earlier login left.

@@ -8,6 +8,7 @@ pub(super) mod jobs;
 pub(super) mod network;
 pub(super) mod objects;
 pub(super) mod projects;
+pub(super) mod remote;
 
 use std::net::IpAddr;
 
@@ -67,6 +68,7 @@ pub(super) fn seeds() -> Vec<Input> {
         .chain([Input { kind: Kind::MirrorIntent, bytes: 1_u64.to_le_bytes().repeat(63) }])
         .chain(objects::seeds())
         .chain(access::seeds())
+        .chain(remote::seeds())
         .chain(projects::seeds())
         .chain([Input { kind: Kind::Edits, bytes: projects::EDITS.into() }])
         .chain(clients::seeds())

@@ -189,6 +189,9 @@ fn names(node: &str, ip: IpAddr) -> Vec<String> {
 }
 
 fn save(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    // Two saves of one file must not share the temporary file.
+    static SAVING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _alone = SAVING.lock();
     let fresh = path.with_extension("new");
     let mut file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&fresh)?;

@@ -82,6 +82,14 @@ fn is_in_container(stream: &tokio::net::UnixStream) -> bool {
     peer.is_none_or(|pid| pid != 0 && namespaces(&pid.to_string()) != namespaces("self"))
 }
 
+/// Whether the caller is `starling dial-stdio`.
+fn is_relay(stream: &tokio::net::UnixStream) -> bool {
+    let prefix = starling_api::remote::RELAY_PREFIX.as_bytes();
+    stream
+        .peer_addr()
+        .is_ok_and(|peer| peer.as_abstract_name().is_some_and(|name| name.starts_with(prefix)))
+}
+
 /// Serves the local door until the agent goes down.
 pub(crate) async fn unix(listener: UnixListener, routes: Routes) {
     let service = routes.service.clone();
@@ -108,7 +116,8 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             Ok((stream, _)) if !admits_tasks && is_a_task(&stream) => drop((stream, permit)),
             Ok((stream, _)) => {
                 let caller = Principal::local(stream.peer_cred().ok().map(|peer| peer.uid()));
-                let caller = if is_in_container(&stream) { caller.relayed() } else { caller };
+                let is_remote = is_in_container(&stream) || is_relay(&stream);
+                let caller = if is_remote { caller.relayed() } else { caller };
                 let served = serve(stream, caller);
                 service.tracker().spawn(async move {
                     served.await;

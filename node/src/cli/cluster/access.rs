@@ -42,6 +42,8 @@ pub(crate) enum TokenCommand {
     /// List tokens, without their secrets
     #[command(visible_alias = "list")]
     Ls,
+    /// Print the certificates that clients of the HTTPS listeners must trust
+    Ca,
     /// Revoke a token at all nodes
     Revoke {
         /// The id that `token ls` shows
@@ -66,6 +68,20 @@ pub(crate) async fn run(
             out.note(&format!("token {} is not shown again", created.view.id));
             if created.durable == Durable::NotReplicated {
                 out.warn("no other node has the token yet");
+            }
+        }
+        TokenCommand::Ca => {
+            let answer = client.get("/v1/certificate").await?;
+            let pem = answer.parse::<Option<String>>()?.ok_or_else(|| {
+                starling_api::types::Complaint::new(
+                    "no_listener",
+                    "the node that answered has no HTTPS listener",
+                )
+                .hint("run `starling up --http-listen 0.0.0.0` on each node")
+            })?;
+            match out.format {
+                Format::Json => out.json(answer.bytes())?,
+                Format::Quiet | Format::Human => pem.lines().try_for_each(|line| out.line(line))?,
             }
         }
         TokenCommand::Ls => {

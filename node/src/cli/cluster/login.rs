@@ -3,6 +3,7 @@
 //! Redeems a token at a member's operators' door and keeps the key and the
 //! grant in the user's configuration. The token's secret is never written.
 
+mod add;
 pub(crate) mod context;
 
 use clap::Args;
@@ -53,9 +54,9 @@ pub(crate) async fn run(args: LoginArgs, out: Output) -> Result<u8, Failed> {
     let cluster = token.invitation.cluster;
     let name = args.name.unwrap_or_else(|| cluster.short());
     // A token can be used only once.
-    contexts::check_free(&name, cluster)?;
+    contexts::check_free(&name, Some(cluster))?;
     let login = remote::login(&token).await?;
-    let path = contexts::add(&name, &login)?;
+    let path = contexts::add(&name, &crate::client::login::Context::Operator(login.clone()))?;
     let _retried_by_each_command =
         contexts::learn_members(&mut Client::new(Door::remote(Some(&name), None))).await;
     match out.format {

@@ -13,6 +13,7 @@ use crate::cli::output::Output;
 use crate::cli::output::table::Table;
 use crate::client::Client;
 
+pub(crate) mod add;
 mod describe;
 mod drain;
 mod impact;
@@ -33,6 +34,9 @@ pub(crate) enum NodeCommand {
     /// List the members of the cluster
     #[command(visible_alias = "list")]
     Ls(LsArgs),
+    /// Install Starling on hosts through SSH, and join them
+    #[command(after_help = add::EXAMPLES)]
+    Add(Box<add::AddArgs>),
     /// Show the details of a node
     #[command(after_help = "Examples:\n  starling node inspect h2\n  \
         starling node inspect h2 --json | jq .chain")]
@@ -84,6 +88,9 @@ pub(crate) async fn run(
     out: Output,
 ) -> Result<u8, Failed> {
     match command {
+        Some(NodeCommand::Add(args)) => {
+            Box::pin(add::run(*args, Some(client.door().clone()), out)).await
+        }
         None => ls(&LsArgs::default(), client, out).await,
         Some(NodeCommand::Ls(args)) => ls(&args, client, out).await,
         Some(NodeCommand::Inspect { node }) => inspect::run(&node, client, out).await,

@@ -149,7 +149,9 @@ async fn forward(
         let stream = TokioIo::new(door.open().await.ok()?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
         tokio::spawn(connection.with_upgrades());
-        sender.send_request(request).await.ok()
+        // It was checked here, and would be foreign to an HTTPS listener.
+        request.headers_mut().remove(header::ORIGIN);
+        sender.send_request(door.authorized(request)).await.ok()
     };
     let Some(mut response) = exchange.await else {
         *proxy.door.lock().await = door.unconnected();

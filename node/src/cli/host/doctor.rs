@@ -5,6 +5,8 @@
 //!
 //! Must never: change the host, or say more of an agent than its status does.
 
+mod peers;
+
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -36,8 +38,40 @@ pub(crate) fn run(places: &Places, out: Output) -> Result<u8, Failed> {
     let mut findings = diagnose(&host);
     let gpus = Gpus::find(&settings::descriptions(places)?);
     findings.extend(runtime::gpu::findings(&gpus, host.ground.uid));
+    findings.extend(storage().into_iter().filter(|_| host.ground.uid == 0));
     findings.extend(with_firewall(ports(status.as_ref(), &free), &sockets(status.as_ref())));
     findings.extend(agent(status.as_ref(), places, &findings));
+    report(findings, out)
+}
+
+/// `starling doctor --peers`.
+pub(crate) fn run_on_peers(places: &Places, out: Output) -> Result<u8, Failed> {
+    report(block_on(peers::findings(&Door::Unix(places.socket_to_ask().to_owned())))?, out)
+}
+
+/// What replicated volumes and backups need.
+fn storage() -> [Finding; 2] {
+    let replication = match mirror::mounts::obstacle() {
+        None => Finding::ok("replication", "FUSE, loop devices and e2fsprogs are available"),
+        Some(obstacle) => {
+            let (what, fix) = obstacle.split_once("; ").unwrap_or((&obstacle, "run it as root"));
+            Finding::warn(
+                "replication",
+                format!("this host can hold no replicated volume: {what}"),
+                fix,
+            )
+        }
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let backups =
+        match std::env::split_paths(&path).any(|directory| directory.join("restic").is_file()) {
+            true => "restic is installed",
+            false => "restic is not installed; install it before `starling backup configure`",
+        };
+    [replication, Finding::ok("backups", backups)]
+}
+
+fn report(findings: Vec<Finding>, out: Output) -> Result<u8, Failed> {
     let state = worst(&findings);
     match out.format {
         Format::Json => {
@@ -143,6 +177,14 @@ fn ports(status: Option<&Status>, free: Port<'_>) -> Vec<Finding> {
     found
 }
 
+/// The socket in a member's multiaddress.
+fn socket_of(address: &str) -> Option<(Protocol, SocketAddr)> {
+    let mut parts = address.split('/').skip(2);
+    let (ip, protocol, port) = (parts.next()?, parts.next()?, parts.next()?);
+    let protocol = if protocol == "tcp" { Protocol::Tcp } else { Protocol::Udp };
+    Some((protocol, SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)))
+}
+
 /// The sockets that other hosts must reach: the agent's, or the default ones.
 fn sockets(status: Option<&Status>) -> Vec<(Protocol, SocketAddr)> {
     let Some(status) = status else {
@@ -154,12 +196,7 @@ fn sockets(status: Option<&Status>) -> Vec<(Protocol, SocketAddr)> {
             (Protocol::Udp, operators),
         ];
     };
-    let members = status.addresses.iter().filter_map(|address| {
-        let mut parts = address.split('/').skip(2);
-        let (ip, protocol, port) = (parts.next()?, parts.next()?, parts.next()?);
-        let protocol = if protocol == "tcp" { Protocol::Tcp } else { Protocol::Udp };
-        Some((protocol, SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)))
-    });
+    let members = status.addresses.iter().filter_map(|address| socket_of(address));
     let operators = status.operator_addresses.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
     let all = members.chain(operators.map(|socket| (Protocol::Udp, socket)));
     all.filter(|(_, socket)| !socket.ip().is_loopback()).collect()

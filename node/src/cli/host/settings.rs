@@ -150,7 +150,7 @@ fn host_name() -> String {
     label_of(&rustix::system::uname().nodename().to_string_lossy())
 }
 
-fn label_of(host: &str) -> String {
+pub(crate) fn label_of(host: &str) -> String {
     let first = host.split('.').next().unwrap_or_default().to_lowercase();
     let letters: String = first
         .chars()

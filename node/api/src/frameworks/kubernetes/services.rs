@@ -240,8 +240,7 @@ pub fn ingress_warnings(ingress: &Value, has_stored_class: bool) -> Vec<String> 
         } else if has_stored_class && key == CLASS_ANNOTATION {
             continue;
         }
-        let is_legacy =
-            key.starts_with("kubernetes.io/ingress.") || key == "kubernetes.io/tls-acme";
+        let is_legacy = key.starts_with("kubernetes.io/ingress.");
         if is_legacy || mentions(prefix, &CONTROLLERS) || name.starts_with("auth-") {
             let risk = if mentions(name, &RESTRICTIONS) {
                 "; the routes are open to every client, without authentication"

@@ -1,4 +1,4 @@
-//! `context`: lists, chooses and removes saved logins.
+//! `context`: adds, lists, chooses and removes saved logins.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -9,7 +9,7 @@ use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::contexts::{self, LOCAL};
 
-pub(crate) const ABOUT: &str = "`login` saves a context. Commands try each known member of \
+pub(crate) const ABOUT: &str = "`login`, `node add` and `context add` save a context. Commands try each known member of \
     its cluster until one answers. Without `context use`, they use this host's agent, or the latest \
     login if this host is not a node.\n\n\
     Examples:\n  \
@@ -19,6 +19,9 @@ pub(crate) const ABOUT: &str = "`login` saves a context. Commands try each known
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
+    /// Save a context that uses SSH, or an API token over HTTPS
+    #[command(visible_alias = "create", after_help = super::add::EXAMPLES)]
+    Add(super::add::AddArgs),
     /// List the saved contexts
     #[command(visible_alias = "list")]
     Ls,
@@ -36,6 +39,7 @@ pub(crate) enum ContextCommand {
 
 pub(crate) fn run(command: ContextCommand, out: Output) -> Result<u8, Failed> {
     let (name, done) = match command {
+        ContextCommand::Add(args) => (crate::cli::block_on(super::add::run(args))?, "was saved"),
         ContextCommand::Ls => return list(out).map(|()| 0),
         ContextCommand::Use { name } => {
             contexts::choose(&name).map(|()| (name, "is the current context"))?
@@ -56,7 +60,7 @@ fn list(out: Output) -> Result<(), Failed> {
     let current = contexts::default(is_node).unwrap_or_else(|| LOCAL.to_owned());
     let saved = contexts::all()?
         .into_iter()
-        .map(|(name, login)| (name, Some(login.cluster), login.addresses));
+        .map(|(name, login)| (name, Some(login.cluster()), login.into_addresses()));
     let (mut table, mut items) = (Table::new(["NAME", "CLUSTER", "ADDRESSES"]), Vec::new());
     for (name, cluster, addresses) in
         [(LOCAL.to_owned(), None, Vec::new())].into_iter().chain(saved)

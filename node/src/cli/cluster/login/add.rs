@@ -1,0 +1,96 @@
+//! `context add`: checks SSH or HTTPS addresses, and saves them as a context.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use starling_api::types::{Complaint, Status};
+
+use crate::cli::errors::Failed;
+use crate::client::door::Door;
+use crate::client::endpoint::Endpoints;
+use crate::client::login::Context;
+use crate::client::ssh::SshArgs;
+use crate::client::{Client, contexts};
+
+pub(super) const EXAMPLES: &str = "Examples:\n  \
+    starling context add shop ssh://pi@192.0.2.1 ssh://pi@192.0.2.2\n  \
+    starling context add ci https://192.0.2.50:7829 --ca ca.pem --token-file token";
+
+const FILE_BYTES_MAX: u64 = 96 << 10;
+
+#[derive(Args, Debug)]
+pub(crate) struct AddArgs {
+    /// Name of the context
+    name: String,
+    /// ssh://[USER@]HOST[:PORT][/SOCKET] or https://HOST[:PORT]; commands use the first that answers
+    #[arg(value_name = "URL", required = true, num_args = 1..=32)]
+    urls: Vec<String>,
+    /// Read the API token from this file, or - for standard input [default: $STARLING_TOKEN]
+    #[arg(long, value_name = "FILE", help_heading = "HTTPS")]
+    token_file: Option<PathBuf>,
+    /// Trust these PEM certificates, from `starling token ca` [default: the system's]
+    #[arg(long, value_name = "FILE", help_heading = "HTTPS")]
+    ca: Option<PathBuf>,
+    #[command(flatten)]
+    ssh: SshArgs,
+}
+
+fn read(path: &Path) -> Result<String, Complaint> {
+    let read = || {
+        let source: Box<dyn Read> =
+            if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+        let mut source = source.take(FILE_BYTES_MAX);
+        let text = io::read_to_string(&mut source)?;
+        if source.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+    };
+    read().map(|text| text.trim_start_matches('\u{feff}').to_owned()).map_err(|error: io::Error| {
+        Complaint::new("usage", format!("cannot read {}", path.display()))
+            .because(error)
+            .hint(format!("name a text file of less than {} KiB", FILE_BYTES_MAX >> 10))
+    })
+}
+
+/// Returns the context's name.
+pub(super) async fn run(args: AddArgs) -> Result<String, Failed> {
+    let AddArgs { name, urls, token_file, ca, ssh } = args;
+    let uses_https = urls.iter().any(|url| !url.starts_with("ssh://"));
+    if !uses_https && (token_file.is_some() || ca.is_some()) {
+        return Err(Complaint::new("usage", "--token-file and --ca need an https:// address")
+            .hint("leave them out; through SSH, the user is an admin")
+            .into());
+    }
+    if let Ok(Context::Operator(_)) = contexts::load(Some(&name)) {
+        return Err(Complaint::new("usage", format!("the context {name} has an operator's key"))
+            .hint(format!("choose another name, or run `starling context rm {name}`"))
+            .into());
+    }
+    let token = token_file
+        .as_deref()
+        .map(read)
+        .transpose()?
+        .or_else(|| std::env::var("STARLING_TOKEN").ok());
+    let token =
+        token.map(|token| token.trim().to_owned()).filter(|token| uses_https && !token.is_empty());
+    let endpoints =
+        Endpoints { urls, ssh_flags: ssh.flags(), token, ca: ca.as_deref().map(read).transpose()? };
+    let mut clusters = Vec::new();
+    for url in &endpoints.urls {
+        let mut client = Client::new(Door::endpoints(Endpoints {
+            urls: vec![url.clone()],
+            ..endpoints.clone()
+        }));
+        client.connect().await?;
+        clusters.push(client.get("/v1/status").await?.parse::<Status>()?.cluster);
+    }
+    clusters.dedup();
+    let [cluster] = clusters[..] else {
+        return Err(Complaint::new("other_cluster", "the addresses belong to different clusters")
+            .hint("add one context for each cluster")
+            .into());
+    };
+    contexts::check_free(&name, Some(cluster))?;
+    contexts::add(&name, &Context::Endpoints { cluster, endpoints })?;
+    Ok(name)
+}

@@ -1,0 +1,201 @@
+//! The cluster that `node add` joins hosts to, and its creation.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use gossip_core::grant::Role;
+use gossip_core::id::ClusterId;
+use starling_api::remote::SshAddress;
+use starling_api::types::{Complaint, InvitationReply, InvitationRequest, Status};
+use starling_core::view::{Listing, NodeView};
+
+use super::host::Host;
+use crate::cli::cluster::token;
+use crate::cli::errors::Failed;
+use crate::cli::host::settings::label_of;
+use crate::cli::output::Output;
+use crate::client::door::Door;
+use crate::client::endpoint::Endpoints;
+use crate::client::login::Context;
+use crate::client::{Client, Patience, contexts, remote};
+
+const INVITATION_TTL_S: u64 = 600;
+const READY_WITHIN: Duration = Duration::from_secs(60);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+pub(super) struct Cluster {
+    client: Client,
+    status: Status,
+}
+
+fn other_cluster(host: &Host) -> Complaint {
+    let address = host.address();
+    let cluster = host.status.as_ref().map_or("its agent is down".to_owned(), |status| {
+        format!("that is {}", status.cluster.short())
+    });
+    Complaint::new("other_cluster", "a host is a member of another cluster")
+        .because(format!("{address} has the data of a cluster; {cluster}"))
+        .hint(format!("to manage that cluster, run `starling context add NAME ssh://{address}`\n\
+            to reuse the host, run `starling down --stop-tasks` there, and move /var/lib/starling away"))
+}
+
+impl Cluster {
+    pub(super) async fn connect(door: Door) -> Result<Self, Failed> {
+        let mut client = Client::new(door);
+        client.connect().await?;
+        // A caller who may not invite hosts must not install anything.
+        client.get("/v1/invitations").await?;
+        Ok(Self { status: client.get("/v1/status").await?.parse()?, client })
+    }
+
+    pub(super) fn id(&self) -> ClusterId {
+        self.status.cluster
+    }
+
+    pub(super) fn version(&self) -> &str {
+        &self.status.version
+    }
+
+    /// If the host's agent is down, `join` checks this.
+    pub(super) fn admits(&self, host: &Host) -> Result<(), Complaint> {
+        let is_foreign = host.status.as_ref().is_some_and(|status| status.cluster != self.id());
+        if is_foreign { Err(other_cluster(host)) } else { Ok(()) }
+    }
+
+    async fn nodes(&mut self) -> Result<Vec<NodeView>, Failed> {
+        Ok(self.client.get("/v1/nodes").await?.parse::<Listing<NodeView>>()?.items)
+    }
+
+    /// The inner error concerns only this host.
+    pub(super) async fn join(
+        &mut self,
+        host: &mut Host,
+        flags: &[String],
+    ) -> Result<Result<(), Complaint>, Failed> {
+        let is_ready = |host: &Host, nodes: &[NodeView]| {
+            let id = host.status.as_ref().map(|status| status.node);
+            nodes.iter().any(|node| Some(node.id) == id && node.state == "ready")
+        };
+        let nodes = self.nodes().await?;
+        if is_ready(host, &nodes) {
+            return Ok(Ok(()));
+        }
+        host.note(&format!("joining cluster {}", self.id().short()));
+        let mut flags = flags.to_vec();
+        if let Some(hostname) = host.hostname()
+            && !flags.iter().any(|flag| flag.starts_with("--name"))
+        {
+            // Hosts that were set up from one disk image have the same hostname.
+            let first = label_of(hostname);
+            let is_other = |node: &&NodeView| node.state == "ready" || !host.is_member();
+            let mut names = [first.clone()]
+                .into_iter()
+                .chain((2..).map(|number| format!("{first:.56}-{number}")));
+            flags.extend(
+                names
+                    .find(|name| nodes.iter().filter(is_other).all(|node| node.name != *name))
+                    .map(|name| format!("--name={name}")),
+            );
+        }
+        let request = InvitationRequest { role: Role::Member, uses: 1, ttl_s: INVITATION_TTL_S };
+        let invitation: InvitationReply =
+            self.client.post("/v1/invitations", &request, Patience::Ordinary).await?.parse()?;
+        match host.starling("join -", &flags, &invitation.token).await {
+            Ok(status) => host.status = Some(status),
+            Err(error) if error.code == "other_cluster" => return Ok(Err(other_cluster(host))),
+            Err(error) => return Ok(Err(error)),
+        }
+        let deadline = Instant::now() + READY_WITHIN;
+        while !is_ready(host, &self.nodes().await?) {
+            if Instant::now() > deadline {
+                return Ok(Err(Complaint::new(
+                    "port_closed",
+                    "its agent runs, but the cluster does not reach it",
+                )
+                .hint("open UDP and TCP port 7827 between the hosts, and repeat the command")));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        contexts::learn_members(&mut self.client).await.map(Ok)
+    }
+}
+
+/// A cluster that has no context yet.
+pub(super) struct Founding {
+    name: Option<String>,
+    ssh_flags: Vec<String>,
+    /// Names the first host until the context is saved, so that a repeated command knows its own cluster.
+    marker: PathBuf,
+    begun_on: Option<SshAddress>,
+}
+
+impl Founding {
+    pub(super) fn load(
+        name: Option<String>,
+        ssh_flags: &[String],
+        named: &[SshAddress],
+    ) -> Result<Self, Complaint> {
+        name.iter().try_for_each(|name| contexts::check_free(name, None))?;
+        let marker = contexts::directory()?.join("founding");
+        let begun_on = fs::read_to_string(&marker)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .filter(|address| named.contains(address));
+        Ok(Self { name, ssh_flags: ssh_flags.to_vec(), marker, begun_on })
+    }
+
+    /// Whoever names a member did not mean to create a cluster, so this fails the whole command.
+    pub(super) fn check(&self, hosts: &[Host]) -> Result<(), Complaint> {
+        let member = hosts
+            .iter()
+            .find(|host| host.is_member() && self.begun_on.as_ref() != Some(host.address()));
+        member.map(other_cluster).map_or(Ok(()), Err)
+    }
+
+    /// Returns `None` if the host that must be the first one has failed.
+    pub(super) async fn create(
+        &self,
+        hosts: &mut [Host],
+        flags: &[String],
+        out: Output,
+    ) -> Result<Option<Cluster>, Failed> {
+        let Some(index) = hosts
+            .iter()
+            .position(|host| self.begun_on.as_ref().is_none_or(|first| first == host.address()))
+        else {
+            return Ok(None);
+        };
+        hosts.swap(0, index);
+        let urls = hosts.iter().map(|host| format!("ssh://{}", host.address())).collect();
+        let first = &mut hosts[0];
+        first.note("creating a cluster");
+        fs::create_dir_all(contexts::directory()?)
+            .and_then(|()| fs::write(&self.marker, first.address().to_string()))
+            .map_err(contexts::not_saved)?;
+        let status: Status = first.starling("up", flags, "").await?;
+        let cluster = first.status.insert(status).cluster;
+        let invitation: InvitationReply = first
+            .starling(&format!("invite --operator --ttl {INVITATION_TTL_S}s"), &[], "")
+            .await?;
+        let context = match remote::login(&token::read(invitation.token)?.0).await {
+            Ok(login) => Context::Operator(login),
+            Err(error) if error.code == "unreachable" => {
+                first.note(
+                    "its operator port (UDP 7828) does not answer, so the context will use SSH",
+                );
+                let endpoints =
+                    Endpoints { urls, ssh_flags: self.ssh_flags.clone(), ..Endpoints::default() };
+                Client::new(Door::endpoints(endpoints.clone())).connect().await?;
+                Context::Endpoints { cluster, endpoints }
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let name = self.name.clone().unwrap_or_else(|| cluster.short());
+        contexts::add(&name, &context)?;
+        contexts::choose(&name)?;
+        fs::remove_file(&self.marker).map_err(contexts::not_saved)?;
+        out.note(&format!("saved the context {name}; commands now use it"));
+        Cluster::connect(Door::remote(Some(&name), None)).await.map(Some)
+    }
+}
