@@ -203,7 +203,8 @@ async fn a_removed_container_leaves_nothing_to_the_next() {
         let name = format!("t{n}");
         let launch = image.script(&name, &format!("ls / | tr '\\n' ' '; {change}"), |_| {});
         let seen = told(&mut stage, launch).await;
-        assert_eq!(seen, "bin dev etc home lib lib64 proc root sys tmp ");
+        let libraries = if image.path("lib64").exists() { "lib lib64" } else { "lib" };
+        assert_eq!(seen, format!("bin dev etc home {libraries} proc root sys tmp "));
         stage.runtime.remove(&id(&name)).await.expect("removed");
     }
     assert!(stage.directories().is_empty(), "{:?}", stage.directories());
