@@ -3,7 +3,8 @@
 Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
 the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
 replicated volume, `pressure` a memory leak and a process flood, `shares` NFS and SMB volumes, and
-`tunnel` the kernel's WireGuard.
+`tunnel` the kernel's WireGuard. `arm64` runs only when named: an arm64 guest without Docker joins
+two x86-64 nodes, and runs the runtime and escape tests.
 """
 
 import argparse
@@ -14,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from . import host_mirror, host_pressure, host_shares, host_tunnel
+from .arm64 import scenario as arm64
 from .common import (
     Failure,
     Report,
@@ -73,6 +75,8 @@ def main() -> int:
         with scratch_dir() as directory, Guest(directory, ports) as guest:
             keep(guest)
         return 0
+    if args.scenarios == ["arm64"]:
+        return arm64.run_parts(args)
     deb = args.deb or package(args.starling)
     report = Report()
     for name in args.scenarios:
@@ -88,7 +92,10 @@ def main() -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argument_parser("host", __doc__)
     parser.add_argument(
-        "scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (default: all)"
+        "scenarios",
+        nargs="*",
+        metavar="SCENARIO",
+        help=f"{', '.join(SCENARIOS)} (default: all of these), or arm64",
     )
     parser.add_argument(
         "--deb", type=Path, metavar="FILE", help="install this package instead of packaging BINARY"
@@ -108,13 +115,15 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--boot-only", action="store_true", help="boot and keep a guest without Starling"
     )
+    arm64.add_arguments(parser)
     args = parser.parse_args()
+    arm64.check_arguments(parser, args)
     if args.boot_only and (args.scenarios or args.deb or args.firewall):
         parser.error("--boot-only runs no tests; omit the scenarios, --deb and --firewall")
     args.scenarios = args.scenarios or SCENARIOS
     for name in args.scenarios:
-        if name not in SCENARIOS:
-            parser.error(f"no scenario {name!r}; choose from {', '.join(SCENARIOS)}")
+        if name not in (*SCENARIOS, "arm64"):
+            parser.error(f"no scenario {name!r}; choose from {', '.join(SCENARIOS)}, arm64")
     if args.firewall and "applications" not in args.scenarios:
         parser.error("--firewall needs the scenario `applications`")
     if args.deb:
