@@ -112,7 +112,7 @@ class Cluster:
             elif not host.is_up():
                 host.up()
             host.limit_download(None)
-            if host.read(f"nodes/{host.name}").get("declines"):
+            if host.read(f"nodes/{host.name}").get("cordoned"):
                 host.cli("node", "uncordon", host.name)
         wait_for_members(self.hosts)
 
