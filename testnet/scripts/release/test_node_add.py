@@ -27,7 +27,7 @@ services:
 volumes:
   data:
 """
-READ_ETC = ["run", "--rm", "-v", "/etc:/host", "busybox", "true"]
+MOUNT_ETC = ["--rm", "-v", "/etc:/host", "busybox", "true"]
 
 
 def commands(page, heading):
@@ -78,8 +78,10 @@ def test_the_manual_gives_an_application_that_survives_a_host(starling):
         job.shell(f"printf two >html/page; {release}")
         expect_page("html/page", "two")
         assert job.error("node", "add", hosts[0].login) == "forbidden"
-        assert job.error(*READ_ETC) == "forbidden"
-        assert colleague.error(*READ_ETC) == laptop.error(*READ_ETC)
+        assert job.error("run", *MOUNT_ETC) == "forbidden"
+        # No node accepts that job from a remote admin, although SSH made this one root there.
+        hosts[0].cli("run", *MOUNT_ETC)
+        assert colleague.cli("run", "--timeout=3s", *MOUNT_ETC, check=False).returncode == 75
 
         [node] = wait_until("the task", lambda: hosts[0].running_on("app-web"))
         next(host for host in hosts if host.name == node).power_off()

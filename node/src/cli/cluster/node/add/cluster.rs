@@ -145,7 +145,7 @@ impl Founding {
         Ok(Self { name, ssh_flags: ssh_flags.to_vec(), marker, begun_on })
     }
 
-    /// Whoever names a member did not mean to create a cluster, so this fails the whole command.
+    /// A user who names a member does not want a new cluster, so this fails the whole command.
     pub(super) fn check(&self, hosts: &[Host]) -> Result<(), Complaint> {
         let member = hosts
             .iter()

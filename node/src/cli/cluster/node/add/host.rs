@@ -34,7 +34,7 @@ fact build starling version --json; fact status starling --context=local --json 
 
 /// Takes the installer, and a file's name and hash. An interrupted upload may have left a copy.
 const UPLOAD: &str = r#"set -e; mkdir -p /var/cache; rm -rf /var/cache/starling-upload.*
-stage=$(mktemp -d /var/cache/starling-upload.XXXXXX); trap 'rm -rf "$stage"' EXIT
+stage=/var/cache/starling-upload.$$; mkdir -m 700 "$stage"; trap 'rm -rf "$stage"' EXIT
 cat >"$stage/$2"; sh -c "$1" install.sh --file "$stage/$2" --sha256 "$3""#;
 
 enum Sudo {
