@@ -1,13 +1,9 @@
-//! What a client reads to reach and install other hosts: addresses, and the manifest of a release.
+//! The address of a host that is reached through SSH.
 
 use std::fmt;
 use std::str::FromStr;
 
-use serde::Deserialize;
 use url::Url;
-
-/// A local client whose socket has an abstract name with this prefix relays a remote user.
-pub const RELAY_PREFIX: &str = "starling-relay-";
 
 /// `[ssh://][USER@]HOST[:PORT][/SOCKET]`. No part of it can be taken for an option of `ssh`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,70 +56,6 @@ impl fmt::Display for SshAddress {
         }?;
         self.port.iter().try_for_each(|port| write!(f, ":{port}"))?;
         f.write_str(self.socket.as_deref().unwrap_or_default())
-    }
-}
-
-/// What `starling version --json` prints.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct BuildId {
-    pub version: String,
-    pub commit: String,
-}
-
-/// `manifest.json` of a release.
-#[derive(Debug, Deserialize)]
-pub struct Manifest {
-    #[serde(flatten)]
-    pub build: BuildId,
-    pub files: Vec<ReleaseFile>,
-}
-
-#[derive(Debug, Deserialize)]
-pub struct ReleaseFile {
-    pub name: String,
-    pub kind: FileKind,
-    pub architecture: Option<String>,
-    pub size: u64,
-    pub sha256: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum FileKind {
-    Archive,
-    Deb,
-    #[serde(other)]
-    Other,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum BadManifest {
-    #[error(transparent)]
-    Json(#[from] serde_json::Error),
-    #[error("it has format {0}, which needs the client of that release")]
-    Format(u32),
-    #[error("{0:?} is not a plain file name")]
-    Name(String),
-}
-
-impl Manifest {
-    pub fn parse(bytes: &[u8]) -> Result<Self, BadManifest> {
-        #[derive(Deserialize)]
-        struct Header {
-            format: u32,
-        }
-        let manifest: Self = match serde_json::from_slice(bytes)? {
-            Header { format: 1 } => serde_json::from_slice(bytes)?,
-            Header { format } => return Err(BadManifest::Format(format)),
-        };
-        let is_plain = |name: &str| {
-            name.starts_with(|c: char| c.is_ascii_alphabetic())
-                && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-+~".contains(c))
-        };
-        match manifest.files.iter().find(|file| !is_plain(&file.name)) {
-            Some(file) => Err(BadManifest::Name(file.name.clone())),
-            None => Ok(manifest),
-        }
     }
 }
 
