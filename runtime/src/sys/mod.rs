@@ -23,7 +23,7 @@ mod readable;
 mod seats;
 pub(crate) mod seccomp;
 mod title;
-mod unmap;
+
 mod vfork;
 
 pub use nss::use_builtin_nss;
@@ -31,7 +31,7 @@ pub(crate) use packet::packet_socket;
 pub(crate) use readable::Readable;
 pub(crate) use seats::{Seat, Seats};
 pub(crate) use title::set_title;
-pub use unmap::give_start_back;
+
 pub(crate) use vfork::vfork;
 
 use std::ffi::{CString, c_char, c_int, c_uint, c_ulong};

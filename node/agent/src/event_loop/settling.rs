@@ -1,7 +1,4 @@
-//! When an agent has started and caught up, it lets go of the memory that took; and now and then of
-//! what later work took.
-//!
-//! Must never do so often, or again while there is work: whatever needs that code next waits a few milliseconds for it.
+//! Returns freed heap memory to the kernel after start-up, and then whenever the agent is quiet.
 
 use std::time::Duration;
 
@@ -22,7 +19,7 @@ pub(crate) async fn settle(agent: Agent) {
     let settle = async {
         let _never_quiet = timeout(SETTLED_BY, quiet(&agent)).await;
         loop {
-            runtime::give_start_back();
+            runtime::trim_heaps();
             sleep(AGAIN_AFTER).await;
             quiet(&agent).await;
         }
