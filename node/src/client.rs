@@ -163,7 +163,9 @@ impl Client {
 
     /// Connects without the time limit of a request, because `ssh` may be asking the user.
     pub(crate) async fn connect(&mut self) -> Result<(), Failed> {
-        self.idle = Some(connect(&self.door).await?);
+        if self.idle.is_none() {
+            self.idle = Some(connect(&self.door).await?);
+        }
         Ok(())
     }
 

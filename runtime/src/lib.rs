@@ -115,4 +115,4 @@ pub use session::{
 };
 pub use storage::{DiffFormat, Layer};
 pub use support::Support;
-pub use sys::{ map_large_allocations, share_heaps, trim_heaps, use_builtin_nss};
+pub use sys::{map_large_allocations, share_heaps, trim_heaps, use_builtin_nss};

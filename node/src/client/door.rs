@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use gossip_core::id::ClusterId;
 use starling_api::types::Complaint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -38,6 +39,7 @@ pub(crate) enum Door {
 #[derive(Debug)]
 pub(crate) struct Dialer {
     all: Endpoints,
+    cluster: Option<ClusterId>,
     chosen: OnceCell<Endpoint>,
 }
 
@@ -72,13 +74,13 @@ impl Door {
     pub(crate) fn unconnected(&self) -> Self {
         match self {
             Door::Unix(_) => self.clone(),
-            Door::Endpoints(dialer) => Self::endpoints(dialer.all.clone()),
+            Door::Endpoints(dialer) => Self::endpoints(dialer.all.clone(), dialer.cluster),
             Door::Peer(peer) => Self::remote(peer.context.as_deref(), peer.address.as_deref()),
         }
     }
 
-    pub(crate) fn endpoints(all: Endpoints) -> Self {
-        Self::Endpoints(Arc::new(Dialer { all, chosen: OnceCell::new() }))
+    pub(crate) fn endpoints(all: Endpoints, cluster: Option<ClusterId>) -> Self {
+        Self::Endpoints(Arc::new(Dialer { all, cluster, chosen: OnceCell::new() }))
     }
 
     /// Adds the headers that the open connection needs.
@@ -93,9 +95,10 @@ impl Door {
 
     /// Another host's agent, by the login of a context.
     pub(crate) fn remote(context: Option<&str>, address: Option<&str>) -> Self {
-        if let (Ok(Context::Endpoints { endpoints, .. }), None) = (contexts::load(context), address)
+        if let (Ok(Context::Endpoints { endpoints, cluster }), None) =
+            (contexts::load(context), address)
         {
-            return Self::endpoints(endpoints);
+            return Self::endpoints(endpoints, Some(cluster));
         }
         let (context, address) = (context.map(str::to_owned), address.map(str::to_owned));
         Self::Peer(Arc::new(Peer { context, address, remote: OnceCell::new() }))
@@ -111,7 +114,7 @@ impl Door {
             Door::Endpoints(dialer) => {
                 let mut first = None;
                 let connect = async || {
-                    let (endpoint, stream) = dialer.all.connect().await?;
+                    let (endpoint, stream) = dialer.all.connect(dialer.cluster).await?;
                     first = Some(stream);
                     Ok::<_, Complaint>(endpoint)
                 };

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_core::id::ClusterId;
+use http_body_util::{BodyExt as _, Limited};
 use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
-use starling_api::types::Complaint;
+use starling_api::types::{Complaint, Status};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use url::{Position, Url};
@@ -48,15 +51,18 @@ fn bad_url(why: impl ToString) -> Complaint {
 }
 
 impl Endpoints {
-    /// Returns the first one that answers, with a connection to it.
-    pub(super) async fn connect(&self) -> Result<(Endpoint, Box<dyn Duplex>), Complaint> {
+    /// Returns the first one that answers for `cluster`, with a connection to it.
+    pub(super) async fn connect(
+        &self,
+        cluster: Option<ClusterId>,
+    ) -> Result<(Endpoint, Box<dyn Duplex>), Complaint> {
         let mut failure: Option<Complaint> = None;
         for url in &self.urls {
             let endpoint = match url.starts_with("ssh://") {
                 true => Endpoint::Ssh(Ssh::new(url.parse().map_err(bad_url)?, &self.ssh_flags)),
                 false => Endpoint::Https(Https::new(url, self)?),
             };
-            failure = Some(match (endpoint.open().await, failure) {
+            failure = Some(match (endpoint.open_checked(cluster).await, failure) {
                 (Ok(stream), _) => return Ok((endpoint, stream)),
                 (Err(next), Some(first)) => {
                     first.because(format!("{url}: {}", next.why.join("; ")))
@@ -69,6 +75,27 @@ impl Endpoints {
 }
 
 impl Endpoint {
+    /// A host may have joined another cluster, where its SSH user is an admin too. A token works only in its own.
+    async fn open_checked(&self, cluster: Option<ClusterId>) -> Result<Box<dyn Duplex>, Complaint> {
+        let mut stream = self.open().await?;
+        let (Self::Ssh(ssh), Some(cluster)) = (self, cluster) else { return Ok(stream) };
+        let status = tokio::time::timeout(super::ANSWER_TIME_MAX, status(&mut stream)).await;
+        let status = status.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+            Complaint::new("unreachable", format!("the agent of {} does not answer", ssh.address))
+                .because(error)
+                .hint("run `starling status` there")
+        })?;
+        if status.cluster != cluster || status.removed.is_some() {
+            return Err(Complaint::new(
+                "other_cluster",
+                format!("{} has left the cluster of this context", ssh.address),
+            )
+            .because(format!("it is no member of {}", cluster.short()))
+            .hint("run `starling context add` again with the current nodes"));
+        }
+        Ok(stream)
+    }
+
     pub(super) async fn open(&self) -> Result<Box<dyn Duplex>, Complaint> {
         match self {
             Self::Ssh(ssh) => stdio::open(ssh).await,
@@ -78,6 +105,23 @@ impl Endpoint {
                 })?
             }
         }
+    }
+}
+
+/// Leaves the stream ready for the next request.
+async fn status(stream: &mut Box<dyn Duplex>) -> Result<Status, axum::BoxError> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let request =
+        hyper::Request::get("/v1/status").header(header::HOST, "starling").body(String::new())?;
+    let read = async {
+        let body =
+            Limited::new(sender.send_request(request).await?.into_body(), super::ANSWER_BYTES_MAX);
+        Ok(serde_json::from_slice(&body.collect().await?.to_bytes())?)
+    };
+    tokio::select! {
+        status = read => status,
+        _ = connection => Err("it closed the connection".into()),
     }
 }
 

@@ -100,7 +100,7 @@ impl Builder {
     /// Makes a base image available, and returns the arguments that select it.
     async fn offer(
         self,
-        (written, name): (&str, &str),
+        (written, Base { name, follows_target }): (&str, &Base),
         store: &mut impl Store,
         (directory, build): (&Path, &Build),
     ) -> Result<Vec<String>, Complaint> {
@@ -108,7 +108,8 @@ impl Builder {
         let image =
             if build.pull || self == Self::BuildKit { None } else { store.find(name).await };
         // A base of another architecture would give an image that cannot run where it claims to.
-        let wanted = build.platform.as_deref().and_then(architecture_of);
+        let wanted =
+            build.platform.as_deref().and_then(architecture_of).filter(|_| *follows_target);
         let image =
             image.filter(|image| wanted.is_none() || architecture_of(&image.platform) == wanted);
         let id = image.map(|image| image.id.to_string());
@@ -116,7 +117,7 @@ impl Builder {
         let path = file.to_string_lossy();
         // Some versions of Buildah look a base up before they expand its arguments, and some after.
         let select = |image: &str| {
-            let keys = BTreeSet::from([written, name]).into_iter();
+            let keys = BTreeSet::from([written, name.as_str()]).into_iter();
             keys.map(|key| format!("--build-context={key}=container-image://{image}"))
                 .collect::<Vec<_>>()
         };
@@ -230,8 +231,8 @@ pub async fn run(
     let (archive, id_file) = (within("image.tar"), within("id"));
     let path = archive.to_string_lossy().into_owned();
     let mut arguments = builder.arguments(build, &dockerfile, (&id_file, &path));
-    for (written, name) in base_images(&String::from_utf8_lossy(&text), &build.args) {
-        let offered = builder.offer((&written, &name), store, (directory.path(), build)).await?;
+    for (written, base) in base_images(&String::from_utf8_lossy(&text), &build.args) {
+        let offered = builder.offer((&written, &base), store, (directory.path(), build)).await?;
         arguments.splice(1..1, offered.into_iter().map(OsString::from));
     }
     if builder == Builder::Buildah
@@ -316,9 +317,16 @@ async fn ignored(build: &Build) -> Option<String> {
     Some(text.trim_start_matches('\u{feff}').lines().map(pattern).collect())
 }
 
+#[derive(Debug)]
+struct Base {
+    name: String,
+    /// Whether a `FROM` without a platform of its own names it.
+    follows_target: bool,
+}
+
 /// The images that `FROM`, `--from` and `--mount` name: as written, and with arguments expanded.
 /// One that this misses is left to the builder to pull.
-fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeMap<String, Base> {
     let (mut known, mut stages, mut found) =
         (given.clone(), BTreeSet::from(["scratch".to_owned()]), BTreeMap::new());
     let expand = |text: &str, known: &BTreeMap<String, String>| {
@@ -347,11 +355,14 @@ fn base_images(dockerfile: &str, given: &BTreeMap<String, String>) -> BTreeMap<S
             _ => continue,
         };
         let image = image.and_then(|it| Some((it.to_owned(), expand(it, &known)?)));
-        found.extend(
-            image.filter(|(_, it)| {
-                !stages.contains(&it.to_lowercase()) && it.parse::<u32>().is_err()
-            }),
-        );
+        let image = image
+            .filter(|(_, it)| !stages.contains(&it.to_lowercase()) && it.parse::<u32>().is_err());
+        if let Some((written, name)) = image {
+            let has_platform =
+                rest.iter().any(|flag| flag.starts_with("--platform=") && !flag.contains("TARGET"));
+            found.entry(written).or_insert(Base { name, follows_target: false }).follows_target |=
+                instruction.eq_ignore_ascii_case("FROM") && !has_platform;
+        }
         stages.extend(stage.map(|it| it.to_lowercase()));
     }
     found
@@ -366,6 +377,7 @@ mod tests {
         let text = "ARG V=1 W=\"3\"\r\nfrom --platform=linux/amd64 \\\r\n go:${V} AS Build\nFROM \
             build\nFROM py:$W\nCOPY --from=0 a b\nCOPY --from=tools:2 a b\n# FROM no\nFROM scratch";
         let found = base_images(text, &[("V".to_owned(), "2".to_owned())].into());
-        assert_eq!(Vec::from_iter(found.into_values()), ["go:2", "py:3", "tools:2"]);
+        let found = Vec::from_iter(found.values().map(|base| (&*base.name, base.follows_target)));
+        assert_eq!(found, [("go:2", false), ("py:3", true), ("tools:2", false)]);
     }
 }

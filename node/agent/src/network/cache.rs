@@ -65,6 +65,9 @@ impl Cache {
         self.is_changed = updated != Some(false);
         if updated.is_none() {
             self.directory = Directory::of(reader);
+        } else if !self.directory.floating.is_empty() {
+            // A lost member's standing also changes with time. The next poll applies it.
+            self.directory.floating = super::floating::Addresses::of(reader.core);
         }
         // Every end-to-end test thus checks the invariant.
         if self.directory.services.len() <= CHECKED_MAX {

@@ -195,10 +195,9 @@ impl Core {
     /// Whether a majority has been in contact since a node fell silent. Peers that are cut off at the
     /// same time are declared lost one after the other, and must not count for each other.
     pub fn is_outlasted(&self, node: &NodeId) -> bool {
-        let (present, absent): (Vec<_>, Vec<_>) = self.state().nodes().partition(|(other, _)| {
+        self.cluster.is_majority(|other| {
             !self.is_lost(other) && self.cluster.liveness().outlasted(other, node)
-        });
-        present.len() > absent.len()
+        })
     }
 
     /// Whether this node suspects its own link.

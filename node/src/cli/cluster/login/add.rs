@@ -77,10 +77,10 @@ pub(super) async fn run(args: AddArgs) -> Result<String, Failed> {
         Endpoints { urls, ssh_flags: ssh.flags(), token, ca: ca.as_deref().map(read).transpose()? };
     let mut clusters = Vec::new();
     for url in &endpoints.urls {
-        let mut client = Client::new(Door::endpoints(Endpoints {
-            urls: vec![url.clone()],
-            ..endpoints.clone()
-        }));
+        let mut client = Client::new(Door::endpoints(
+            Endpoints { urls: vec![url.clone()], ..endpoints.clone() },
+            None,
+        ));
         client.connect().await?;
         clusters.push(client.get("/v1/status").await?.parse::<Status>()?.cluster);
     }

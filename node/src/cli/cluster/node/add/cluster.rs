@@ -186,7 +186,7 @@ impl Founding {
                 );
                 let endpoints =
                     Endpoints { urls, ssh_flags: self.ssh_flags.clone(), ..Endpoints::default() };
-                Client::new(Door::endpoints(endpoints.clone())).connect().await?;
+                Client::new(Door::endpoints(endpoints.clone(), Some(cluster))).connect().await?;
                 Context::Endpoints { cluster, endpoints }
             }
             Err(error) => return Err(error.into()),
