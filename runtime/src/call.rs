@@ -37,6 +37,7 @@ const STARTS: usize = 3;
 /// A keeper with a full backlog is asked again so often, so many times.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
 const BUSY_RETRIES: usize = 2_000;
+const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Has glibc keep no freed memory for reuse by a thread: what lies there cannot be given back, and
 /// is scattered over a fifth of a supervisor's pages.
@@ -166,8 +167,19 @@ impl Caller {
         self.ask_to_leave(SOCKET)
     }
 
-    /// The same of keepers that an older program left: nobody launches with them any more.
-    pub(crate) fn dismiss_older(&self) -> io::Result<()> {
+    /// Dismisses the keepers of other builds, so that this one sets up all new tasks.
+    pub(crate) async fn dismiss_others(&self) -> io::Result<()> {
+        if let Some(mut line) = self.connect_now() {
+            line.send(&frame::encode(&Order::Expect(order::file_id(&self.program)?))?).await?;
+            let exit = async {
+                if let Ok(Some(order::Done::Refused { .. })) = line.hear().await {
+                    while self.connect_now().is_some() {
+                        tokio::time::sleep(BUSY_RETRY).await;
+                    }
+                }
+            };
+            tokio::time::timeout(EXIT_WITHIN, exit).await?;
+        }
         OLDER.into_iter().try_for_each(|socket| self.ask_to_leave(socket))
     }
 

@@ -99,8 +99,8 @@ impl Runtime {
         let prepared = blocking(move || prepare(config, is_over)).await;
         let Prepared { caller, tasks, tasks_path, host, lock, standings, over, loans } =
             prepared.map_err(|source| OpenError::Directory { path, source })??;
-        if let Err(error) = caller.dismiss_older() {
-            debug!(%error, "the keeper of an older program cannot be told to leave");
+        if let Err(error) = caller.dismiss_others().await {
+            warn!(%error, "the keeper of an older program cannot be told to leave");
         }
         let (events, receiver) = mpsc::channel(EVENTS);
         let busy = Mutex::default();

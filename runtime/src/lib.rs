@@ -5,7 +5,7 @@
 //!                keeper ──forks a few that wait──▶ supervisor ──clone──▶ task
 //!              (one, small,                        ▲ (one per task)        │
 //!               no threads)                        │   ◀── pipes, exit ────┘
-//! agent ──launch, over keeper-8.sock───────────────┘
+//! agent ──launch, over keeper-9.sock───────────────┘
 //!   ▲ ◀──started, ended───────────────────────────┘│
 //!   └── when it was away: files of the task directory
 //! ```
@@ -116,3 +116,10 @@ pub use session::{
 pub use storage::{DiffFormat, Layer};
 pub use support::Support;
 pub use sys::{map_large_allocations, share_heaps, trim_heaps, use_builtin_nss};
+
+/// The formats of the files that this build writes.
+pub const FORMATS: [(&str, u32); 3] = [
+    ("task record", record::VERSION),
+    ("task log", log::MAGIC[7] as u32),
+    ("image store", image::store::disk::VERSION),
+];

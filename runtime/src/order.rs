@@ -2,7 +2,7 @@
 //! sockets that carry them.
 //!
 //! ```text
-//! keeper-8.sock            agent ──Order──▶ a waiting supervisor ──Report──▶ agent
+//! keeper-9.sock            agent ──Order──▶ a waiting supervisor ──Report──▶ agent
 //!                                  Reply ─▶                       … until the end
 //! tasks/ID/control.sock    agent ──Command──▶ the task's supervisor ──Done──▶ agent
 //!                                  Typed ───▶
@@ -17,6 +17,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -34,19 +35,20 @@ pub(crate) const REASON_BYTES: usize = 1 << 10;
 
 /// A new number goes with every order that an older supervisor would refuse, and an order
 /// has all of a launch in it.
-pub(crate) const SOCKET: &str = "keeper-8.sock";
+pub(crate) const SOCKET: &str = "keeper-9.sock";
 /// In a runtime's directory: locked as long as a keeper takes orders there.
-pub const LOCK: &str = "keeper-8.lock";
+pub const LOCK: &str = "keeper-9.lock";
 /// In the same place: locked as long as an agent has the directory.
 pub(crate) const AGENT_LOCK: &str = "agent.lock";
 /// Where keepers of older programs take theirs. Of these the agent asks one thing only.
-pub(crate) const OLDER: [&str; 6] = [
+pub(crate) const OLDER: [&str; 7] = [
     "keeper-2.sock",
     "keeper-3.sock",
     "keeper-4.sock",
     "keeper-5.sock",
     "keeper-6.sock",
     "keeper-7.sock",
+    "keeper-8.sock",
 ];
 pub(crate) const KEEPER_LOG: &str = "keeper.log";
 pub(crate) const TASKS: &str = "tasks";
@@ -66,6 +68,15 @@ pub(crate) enum Order {
     Enter(Box<Errand>),
     /// The keeper shall leave as soon as no task runs.
     Leave,
+    /// Refused if the keeper runs another file than this. It then exits at once.
+    Expect(FileId),
+}
+
+/// A file's device and inode.
+pub(crate) type FileId = (u64, u64);
+
+pub(crate) fn file_id(path: &Path) -> io::Result<FileId> {
+    path.metadata().map(|found| (found.dev(), found.ino()))
 }
 
 /// What a supervisor says of a launch.

@@ -102,7 +102,13 @@ impl Shared {
         let (mut status, session) = match applied {
             Some(applied) => applied,
             None => {
-                let mut session = Session::open(self.caller.program(), self.caller.path(), config)?;
+                let mut session = Session::open(
+                    self.caller.program(),
+                    self.caller.path(),
+                    config,
+                    &plan,
+                    &bridge,
+                )?;
                 let status = session.apply(plan, &bridge, &own_ports);
                 (status.map_err(|error| format!("its daemon does not answer: {error}"))?, session)
             }
@@ -224,6 +230,11 @@ impl Runtime {
     /// The host's address on the bridge, while there is one.
     pub fn gateway(&self) -> Option<Ipv4Addr> {
         Some(self.shared().loans.open_bridge()?.subnet().gateway())
+    }
+
+    /// Whether the HTTP proxy of another build still has connections.
+    pub fn has_draining_proxy(&self) -> bool {
+        Session::is_draining(self.shared().caller.path())
     }
 
     /// Whether the daemon of an earlier agent still runs.

@@ -37,7 +37,7 @@ use crate::launch::{End, Launch, TaskId};
 use crate::proc::ProcessMark;
 
 /// Version of the state file.
-const VERSION: u32 = 3;
+pub(crate) const VERSION: u32 = 3;
 
 /// How a file of that version begins.
 const VERSION_LINE: &[u8] = b"{\"version\":3}\n";

@@ -26,7 +26,7 @@ mod reference;
 mod registry;
 mod save;
 mod source;
-mod store;
+pub(crate) mod store;
 
 pub use archive::{Changes, LoadOptions, Loaded, add_layer, import, load, pack_layout};
 pub use config::{HealthCheck, ImageConfig};

@@ -62,7 +62,7 @@ impl Default for LogLimits {
 pub(crate) const CHUNK_BYTES: usize = 16 << 10;
 
 /// How each file begins; the last byte is the version.
-const MAGIC: [u8; 8] = *b"STARLOG\x02";
+pub(crate) const MAGIC: [u8; 8] = *b"STARLOG\x02";
 
 /// Bytes before a record's own.
 const HEAD_BYTES: usize = 8 + 8 + 1 + 4;

@@ -11,6 +11,8 @@
 //! process of its own, so traffic and DNS continue while the agent restarts. All its rules and
 //! routes are in the router namespace, where the host's firewall neither sees nor flushes them.
 //!
+//! The daemon of a new build takes over the namespace and the sockets of the old one.
+//!
 //! Invariant: the overlay has no state on disk. A new daemon needs only the agent's plan, and the
 //! agent then reconnects the running containers.
 
@@ -19,6 +21,7 @@ mod daemon;
 mod dns;
 pub(super) mod filter;
 mod floating;
+mod handover;
 mod host_ports;
 mod host_routes;
 mod ingress;

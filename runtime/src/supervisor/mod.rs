@@ -353,6 +353,16 @@ impl Supervisor {
                 self.post.seats.set_leaving(true);
                 self.wake_keeper();
             }
+            Ok(Some((Order::Expect(program), _))) => {
+                let mut done = order::Done::Obeyed;
+                if order::file_id("/proc/self/exe".as_ref()).ok() != Some(program) {
+                    if getppid() == Some(self.post.keeper) {
+                        let _ = rustix::process::kill_process(self.post.keeper, Signal::TERM);
+                    }
+                    done = order::Done::Refused { reason: "it runs another program".to_owned() };
+                }
+                let _ = order::say(connection, &done);
+            }
             // Somebody looked whether we are there.
             Ok(None) => {}
             Err(error) => {

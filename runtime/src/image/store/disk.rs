@@ -31,7 +31,7 @@ use crate::unpack::part::Part;
 use crate::unpack::{DIRECTORY, UnpackError, look_for_room, part, remove_tree};
 
 /// What this program writes. A greater one is left alone.
-pub(super) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// Longest small file of our own: an image's record with all its layers is a few KiB.
 pub(super) const RECORD_BYTES_MAX: u64 = 1 << 20;

@@ -15,7 +15,7 @@
 
 mod commit;
 mod damage;
-mod disk;
+pub(crate) mod disk;
 mod hold;
 mod reader;
 mod record;

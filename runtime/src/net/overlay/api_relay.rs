@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::GATEWAY;
+use super::handover::Sockets;
 use super::quota::Quota;
 
 /// The port that clients connect to.
@@ -28,12 +29,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Returns the sender for the agent's port. The threads of `host` are in the host's namespace.
-pub(super) async fn listen(
+pub(super) fn listen(
     host: Handle,
+    sockets: &mut Sockets,
     servers: &mut JoinSet<()>,
 ) -> io::Result<watch::Sender<Option<u16>>> {
     let (sender, target) = watch::channel(None);
-    servers.spawn(serve(TcpListener::bind((GATEWAY, LISTEN_PORT)).await?, target, host));
+    servers.spawn(serve(sockets.tcp((GATEWAY, LISTEN_PORT).into())?, target, host));
     Ok(sender)
 }
 

@@ -10,7 +10,7 @@ mod network;
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -26,9 +26,12 @@ use tokio::time::MissedTickBehavior;
 
 use self::network::Network;
 use super::floating::FloatingAddresses;
+use super::handover::Sockets;
+use super::ingress::Listeners;
 use super::links::PROBE_EVERY;
-use super::plan::{Config, Request};
-use super::tunnel;
+use super::plan::{Request, Start};
+use super::session::{Daemon, LOG};
+use super::tunnel::{self, Port};
 use crate::net::wire::Wire;
 use crate::order::{self, chain};
 use crate::sys::{self};
@@ -56,33 +59,63 @@ pub fn daemon_main(dir: &Path) -> ExitCode {
 }
 
 fn start(path: &Path) -> Result<(), Failure> {
-    let config: Config = serde_json::from_reader(io::stdin().lock())?;
+    let start: Start = serde_json::from_reader(io::stdin().lock())?;
     if !crate::daemonize(path, c"starling-net")? {
         return Ok(());
     }
     let dir = order::open_directory(path)?;
-    let (mut host_links, socket) = (Wire::open(NETLINK_ROUTE)?, tunnel::bind(config.listen)?);
+    let mut host_links = Wire::open(NETLINK_ROUTE)?;
     let host = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("resolver")
         .enable_all()
         .build()?;
     let floating = FloatingAddresses::start()?;
-    sys::clone::unshare(UnshareFlags::NEWNET)?;
+    let (sockets, port) = enter_router(path, &start)?;
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let network = Network::start(
-            config,
-            (&mut host_links, socket),
+            start,
+            sockets,
+            (&mut host_links, port),
             Handle::clone(host.handle()),
             floating,
-        )
-        .await?;
+        )?;
         let listener = listen(&dir)?;
         rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
-        serve(network, &listener, &dir).await;
+        if let Some(proxy) = serve(network, listener, &dir).await {
+            drain(proxy, path).await;
+        }
         // Nothing needs unwinding: the namespace and its interfaces end with the process.
         sys::exit_now(0)
     })
+}
+
+/// Moves this thread into the predecessor's namespace, or a new one.
+fn enter_router(path: &Path, start: &Start) -> Result<(Sockets, Port), Failure> {
+    let Some(status) = &start.predecessor else {
+        let port = Port::Bound(tunnel::bind(start.config.listen)?);
+        sys::clone::unshare(UnshareFlags::NEWNET)?;
+        return Ok((Sockets::default(), port));
+    };
+    let mut predecessor = Daemon::connect(path)?;
+    let sockets = predecessor.take_over();
+    let port = match status.tunnel.as_deref() {
+        Some(tunnel::KERNEL) => Port::OfKernel(status.port),
+        _ => Port::Bound(tunnel::bind((start.config.listen.ip(), status.port).into())?),
+    };
+    rustix::thread::move_into_link_name_space(predecessor.namespace.as_fd(), None)?;
+    Ok((sockets, port))
+}
+
+/// Waits until the proxy's connections have ended, or the cluster network is stopped.
+async fn drain(proxy: Listeners, path: &Path) {
+    let _ = rustix::thread::set_name(c"starling-drain");
+    let _locked = File::open(path.join(LOG)).inspect(|log| _ = log.lock_shared());
+    proxy.close_idle().await;
+    while proxy.has_connections() && path.join(SOCKET).exists() {
+        tokio::time::sleep(PROBE_EVERY).await;
+    }
+    sys::exit_now(0)
 }
 
 fn listen(dir: &OwnedFd) -> io::Result<UnixListener> {
@@ -95,7 +128,8 @@ fn listen(dir: &OwnedFd) -> io::Result<UnixListener> {
     UnixListener::from_std(socket.into())
 }
 
-async fn serve(mut network: Network, listener: &UnixListener, dir: &OwnedFd) {
+/// Returns the proxy after a handover.
+async fn serve(mut network: Network, listener: UnixListener, dir: &OwnedFd) -> Option<Listeners> {
     let mut agent: Option<Lines<BufReader<UnixStream>>> = None;
     let mut last_seen = Instant::now();
     let mut ticks = tokio::time::interval(PROBE_EVERY);
@@ -111,14 +145,14 @@ async fn serve(mut network: Network, listener: &UnixListener, dir: &OwnedFd) {
                     last_seen = Instant::now();
                     // The agent starts a new daemon.
                     if network.has_lost_tunnel() {
-                        return;
+                        return None;
                     }
                 } else if rustix::fs::statat(dir, SOCKET, AtFlags::empty()).is_err() {
-                    return;
+                    return None;
                 } else if last_seen.elapsed() > ALONE_FOR {
                     network.release_addresses();
                     if !network.has_tasks() && last_seen.elapsed() > ALONE_FOR + RELEASE_TIME {
-                        return;
+                        return None;
                     }
                 }
             }
@@ -126,6 +160,10 @@ async fn serve(mut network: Network, listener: &UnixListener, dir: &OwnedFd) {
             Some(line) = async { Some(agent.as_mut()?.next_line().await) } => {
                 let request = line.ok().flatten().and_then(|it| serde_json::from_str(&it).ok());
                 let is_served = match (request, &mut agent) {
+                    (Some(Request::HandOver), Some(lines)) => {
+                        drop(listener);
+                        return Some(network.hand_over(lines.get_ref().get_ref()));
+                    }
                     (Some(request), Some(lines)) => answer(&mut network, request, lines.get_mut()).await.is_ok(),
                     _ => false,
                 };
@@ -144,7 +182,7 @@ async fn answer(
     match request {
         Request::Apply(update, host) => network.apply(*update, host),
         Request::Vouch(blocks) => network.vouch(blocks),
-        Request::Status => {}
+        Request::Status | Request::HandOver => {}
     }
     let mut reply = serde_json::to_vec(&network.status())?;
     reply.push(b'\n');

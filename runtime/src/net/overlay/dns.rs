@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::forwarder::Forwarder;
+use super::handover::Sockets;
 use super::names::{Forward, Names, Reply};
 use super::quota::Quota;
 use crate::container::Protocol;
@@ -44,9 +45,14 @@ impl Server {
         Self { names, host, forwarder: Forwarder::default(), open: Quota::default() }
     }
 
-    pub(super) async fn listen(&self, address: Ipv4Addr, work: &mut JoinSet<()>) -> io::Result<()> {
-        work.spawn(self.clone().serve_udp(Arc::new(UdpSocket::bind((address, PORT)).await?)));
-        work.spawn(self.clone().serve_tcp(TcpListener::bind((address, PORT)).await?));
+    pub(super) fn listen(
+        &self,
+        address: Ipv4Addr,
+        sockets: &mut Sockets,
+        work: &mut JoinSet<()>,
+    ) -> io::Result<()> {
+        work.spawn(self.clone().serve_udp(Arc::new(sockets.udp((address, PORT).into())?)));
+        work.spawn(self.clone().serve_tcp(sockets.tcp((address, PORT).into())?));
         Ok(())
     }
 
@@ -67,10 +73,9 @@ impl Server {
     }
 
     async fn serve_udp(self, socket: Arc<UdpSocket>) {
-        let (mut buffer, mut work) = ([0; UDP_BYTES], JoinSet::new());
+        let mut buffer = [0; UDP_BYTES];
         loop {
             let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
-            while work.try_join_next().is_some() {}
             match self.reply(from, &buffer[..length], Protocol::Udp) {
                 Reply::Answer(answer) => _ = socket.try_send_to(&answer, from),
                 Reply::Forward(forward) => {
@@ -85,7 +90,8 @@ impl Server {
                         let _ = socket.send_to(&answer, from).await;
                         drop(token);
                     };
-                    work.spawn_on(relay, &self.host);
+                    // It outlives a handover.
+                    self.host.spawn(relay);
                 }
                 Reply::Ignore => {}
             }

@@ -11,16 +11,17 @@ mod upstream;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
+use hyper::{Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -32,10 +33,10 @@ use self::limit::Slots;
 use self::proxy::{Client, Proxy};
 pub use self::routes::check_certificate;
 use self::routes::{Certificates, Routes};
+use super::handover::Sockets;
 use super::plan::Ingress;
 use super::pools::{Pools, Unreachable};
 
-const BACKLOG: u32 = 1024;
 const BUFFER_BYTES: usize = 64 << 10;
 const STREAMS_MAX: u32 = 128;
 /// For the TLS handshake, and again for the first request.
@@ -44,7 +45,20 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: Duration = Duration::from_secs(75);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// After a handover the routes are no longer updated, so idle connections stay only this long.
+const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Serving,
+    /// A connection closes after its next response. Closing it sooner could lose a request in transit.
+    Draining,
+    Closing,
+}
+
 pub(super) struct Listeners {
+    phase: watch::Sender<Phase>,
     runtime: Option<Runtime>,
     routes: watch::Sender<Arc<Routes>>,
     unreachable: watch::Sender<Unreachable>,
@@ -57,6 +71,7 @@ impl Listeners {
     pub(super) fn new() -> Self {
         let (routes, slots) = (watch::Sender::default(), Slots::default());
         Self {
+            phase: watch::Sender::default(),
             runtime: None,
             routes,
             unreachable: watch::Sender::default(),
@@ -71,16 +86,19 @@ impl Listeners {
         ingress: &Ingress,
         pools: &Pools,
         down: Unreachable,
+        sockets: &mut Sockets,
     ) -> Vec<String> {
         self.unreachable.send_if_modified(|known| std::mem::replace(known, down) != *known);
         let (routes, mut warnings) = Routes::new(ingress, pools, &self.routes.borrow());
         self.routes.send_replace(Arc::new(routes));
         let wanted = ingress.listeners();
-        self.open.iter().filter(|(it, _)| !wanted.contains(it)).for_each(|(_, it)| it.abort());
-        self.open.retain(|it, _| wanted.contains(it));
+        for ((port, _), task) in self.open.extract_if(.., |key, _| !wanted.contains(key)) {
+            task.abort();
+            sockets.close(port);
+        }
         for (port, is_tls) in wanted {
             if !self.open.contains_key(&(port, is_tls))
-                && let Err(error) = self.listen(port, is_tls)
+                && let Err(error) = self.listen(port, is_tls, sockets)
             {
                 warnings.push(format!("routes cannot listen on port {port}: {error}"));
             }
@@ -88,7 +106,21 @@ impl Listeners {
         warnings
     }
 
-    fn listen(&mut self, port: u16, is_tls: bool) -> io::Result<()> {
+    pub(super) fn stop_accepting(&mut self) {
+        std::mem::take(&mut self.open).values().for_each(AbortHandle::abort);
+        self.phase.send_replace(Phase::Draining);
+    }
+
+    pub(super) async fn close_idle(&self) {
+        sleep(IDLE_AFTER_HANDOVER).await;
+        self.phase.send_replace(Phase::Closing);
+    }
+
+    pub(super) fn has_connections(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    fn listen(&mut self, port: u16, is_tls: bool, sockets: &mut Sockets) -> io::Result<()> {
         let runtime = match &mut self.runtime {
             Some(runtime) => runtime,
             none => none.insert(
@@ -99,24 +131,19 @@ impl Listeners {
             ),
         };
         let _entered = runtime.enter();
-        let listener = bind((Ipv6Addr::UNSPECIFIED, port).into())
-            .or_else(|_| bind((Ipv4Addr::UNSPECIFIED, port).into()))?;
+        let listener = sockets
+            .tcp((Ipv6Addr::UNSPECIFIED, port).into())
+            .or_else(|_| sockets.tcp((Ipv4Addr::UNSPECIFIED, port).into()))?;
         let tls = is_tls
             .then(|| acceptor(self.routes.subscribe()))
             .transpose()
             .map_err(io::Error::other)?;
         let proxy = Arc::new(Proxy::new(self.routes.subscribe(), self.unreachable.subscribe()));
-        let task = runtime.spawn(accept(listener, tls, proxy, self.slots.clone()));
+        let task =
+            runtime.spawn(accept(listener, tls, proxy, self.slots.clone(), self.phase.subscribe()));
         self.open.insert((port, is_tls), task.abort_handle());
         Ok(())
     }
-}
-
-fn bind(at: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if at.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(at)?;
-    socket.listen(BACKLOG)
 }
 
 fn acceptor(routes: watch::Receiver<Arc<Routes>>) -> Result<TlsAcceptor, rustls::Error> {
@@ -129,7 +156,13 @@ fn acceptor(routes: watch::Receiver<Arc<Routes>>) -> Result<TlsAcceptor, rustls:
     Ok(Arc::new(config).into())
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>, slots: Slots) {
+async fn accept(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    proxy: Arc<Proxy>,
+    slots: Slots,
+    phase: watch::Receiver<Phase>,
+) {
     loop {
         // New connections wait in the backlog meanwhile.
         while slots.is_full() {
@@ -143,7 +176,13 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Prox
         let client = Client { address: from.ip().to_canonical(), is_tls: tls.is_some() };
         let Some(slot) = slots.take(client.address) else { continue };
         // A connection outlives its listener; the slots bound their number.
-        tokio::spawn(handshake(Idle::new(stream, slot), tls.clone(), Arc::clone(&proxy), client));
+        tokio::spawn(handshake(
+            Idle::new(stream, slot),
+            tls.clone(),
+            Arc::clone(&proxy),
+            client,
+            phase.clone(),
+        ));
     }
 }
 
@@ -152,10 +191,11 @@ async fn handshake(
     tls: Option<TlsAcceptor>,
     proxy: Arc<Proxy>,
     client: Client,
+    phase: watch::Receiver<Phase>,
 ) {
-    let Some(tls) = tls else { return serve(stream, proxy, client).await };
+    let Some(tls) = tls else { return serve(stream, proxy, client, phase).await };
     if let Ok(Ok(stream)) = timeout(FIRST_REQUEST_TIMEOUT, tls.accept(stream)).await {
-        serve(stream, proxy, client).await;
+        serve(stream, proxy, client, phase).await;
     }
 }
 
@@ -163,12 +203,21 @@ async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     proxy: Arc<Proxy>,
     client: Client,
+    phase: watch::Receiver<Phase>,
 ) {
-    let requested = Notify::new();
+    let (requested, mut closing) = (Notify::new(), phase.clone());
     let service = service_fn(|request| {
         requested.notify_one();
-        let proxy = Arc::clone(&proxy);
-        async move { Ok::<_, Infallible>(proxy.answer(client, request).await) }
+        let (proxy, is_last) = (Arc::clone(&proxy), *phase.borrow() != Phase::Serving);
+        async move {
+            let mut reply = proxy.answer(client, request).await;
+            if is_last && reply.version() < Version::HTTP_2 && !reply.status().is_informational() {
+                reply
+                    .headers_mut()
+                    .insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(reply)
+        }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
@@ -184,9 +233,15 @@ async fn serve(
     let mut connection =
         std::pin::pin!(server.serve_connection_with_upgrades(TokioIo::new(stream), service));
     tokio::select! {
-        _ = &mut connection => {}
-        first = timeout(FIRST_REQUEST_TIMEOUT, requested.notified()) => if first.is_ok() {
-            let _ = connection.await;
+        _ = &mut connection => return,
+        first = timeout(FIRST_REQUEST_TIMEOUT, requested.notified()) => if first.is_err() {
+            return;
         }
     }
+    tokio::select! {
+        _ = &mut connection => return,
+        _ = closing.wait_for(|phase| *phase == Phase::Closing) => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = connection.await;
 }

@@ -133,6 +133,7 @@ struct Peer {
     /// When it is dialed next, and the pause after that.
     dial: Option<(Instant, Duration)>,
     mtu: PathMtu,
+    lacks_session: bool,
 }
 
 impl Peer {
@@ -165,6 +166,15 @@ impl Links {
         self.peers.retain(|block, _| blocks.contains(block));
         for block in blocks {
             self.peers.entry(block).or_default();
+        }
+    }
+
+    /// Assumes that a predecessor's paths work, until probes show otherwise.
+    pub(super) fn inherit(&mut self, now: Instant, paths: &[Link]) {
+        for (via, block) in paths.iter().filter_map(|path| Some((path.via?, path.block))) {
+            let peer = self.peers.entry(via).or_default();
+            (peer.heard, peer.lacks_session) = (Some(now), true);
+            peer.hears.extend([self.me, block].map(|heard| u32::from(heard.base())));
         }
     }
 
@@ -218,7 +228,9 @@ impl Links {
                 && peer.is_direct(now, self.me)
                 && peer.expires.is_none()
                 && peer.heard.is_some_and(|at| now - at < pace.probe);
-            if peer.is_heard(now) {
+            if std::mem::take(&mut peer.lacks_session) {
+                actions.push(Action::Dial(block));
+            } else if peer.is_heard(now) {
                 let sizes = peer.mtu.due(now, pace.mtu).into_iter();
                 actions.extend(sizes.map(|size| Action::Send(block, Probe::Sized(size))));
             } else if peer.dial.is_none_or(|(due, _)| now >= due) {

@@ -15,6 +15,9 @@ use crate::net::Subnet;
 /// Raise it when the documents change. An agent replaces a daemon of another version.
 const PROTOCOL: u32 = 8;
 
+/// Raise it when a daemon cannot use the interfaces and routes of an earlier one.
+const LAYOUT: u32 = 1;
+
 /// What a daemon is started with. A change needs a new daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
@@ -44,9 +47,34 @@ impl Config {
 
     /// Identifies this configuration and this program's version.
     pub(super) fn digest(&self) -> [u8; 32] {
-        let all = (PROTOCOL, env!("CARGO_PKG_VERSION"), self);
-        Sha256::digest(serde_json::to_vec(&all).unwrap_or_default()).into()
+        hash((PROTOCOL, env!("CARGO_PKG_VERSION"), self))
     }
+
+    /// Identifies what the router namespace depends on.
+    pub(super) fn layout(&self) -> [u8; 32] {
+        hash((LAYOUT, self.range, self.block, self.secret_key, self.listen, self.userspace))
+    }
+
+    /// Whether the namespace of that daemon can be kept. Release 0.2.0 has layout 1, and states none.
+    pub(super) fn can_take_over(&self, other: &Status) -> bool {
+        let released = Self { commit: "1ab78a3a".to_owned(), ..self.clone() };
+        other.layout == self.layout() || other.digest == hash((7, "0.2.0", released))
+    }
+}
+
+fn hash(value: impl Serialize) -> [u8; 32] {
+    Sha256::digest(serde_json::to_vec(&value).unwrap_or_default()).into()
+}
+
+/// What a new daemon reads from standard input.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Start {
+    pub(super) config: Config,
+    pub(super) plan: Update,
+    /// The host's address on the bridge.
+    pub(super) host: Ipv4Addr,
+    /// The daemon to take over from.
+    pub(super) predecessor: Option<Status>,
 }
 
 impl fmt::Debug for Config {
@@ -290,6 +318,8 @@ pub(super) enum Request {
     Apply(Box<Update>, Ipv4Addr),
     /// The blocks of the members that the agent hears. It holds while requests keep coming.
     Vouch(BTreeSet<Subnet>),
+    /// From a successor, which gets the sockets in reply. All later builds must understand it.
+    HandOver,
 }
 
 /// The reply to every request.
@@ -297,6 +327,7 @@ pub(super) enum Request {
 #[serde(default)]
 pub struct Status {
     pub(super) digest: [u8; 32],
+    pub(super) layout: [u8; 32],
     /// `kernel` or `userspace`; `None` if there is no tunnel.
     pub tunnel: Option<String>,
     pub port: u16,

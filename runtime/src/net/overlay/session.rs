@@ -19,9 +19,10 @@ use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::daemon::SOCKET;
 use super::floating;
+use super::handover::Sockets;
 use super::host_ports::HostPorts;
 use super::host_routes::HostRoutes;
-use super::plan::{Config, FixedRange, Plan, Request, Status, Update};
+use super::plan::{Config, FixedRange, Plan, Request, Start, Status, Update};
 use super::router::{self, AUDIT_EVERY, UPLINK};
 use crate::container::Publish;
 use crate::net::route::{self, Host};
@@ -35,18 +36,19 @@ pub(crate) const UPLINK_TASK: &str = "overlay";
 /// A daemon that takes longer is replaced.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
-const LOG: &str = "network.log";
+/// A daemon that has handed over locks it until its last connection ends.
+pub(super) const LOG: &str = "network.log";
 
 /// A running daemon.
 #[derive(Debug)]
-struct Daemon {
+pub(super) struct Daemon {
     stream: BufReader<UnixStream>,
     process: OwnedFd,
-    namespace: File,
+    pub(super) namespace: File,
 }
 
 impl Daemon {
-    fn connect(dir: &Path) -> io::Result<Self> {
+    pub(super) fn connect(dir: &Path) -> io::Result<Self> {
         let socket = rustix::net::socket_with(
             AddressFamily::UNIX,
             SocketType::STREAM,
@@ -64,12 +66,16 @@ impl Daemon {
         Ok(Self { stream: BufReader::new(stream), process, namespace })
     }
 
-    fn start(program: &Path, dir: &Path, config: &Config) -> io::Result<Self> {
+    fn start(program: &Path, dir: &Path, start: &Start) -> io::Result<Self> {
         let log = File::options().create(true).append(true).open(dir.join(LOG))?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0(program).arg("network-daemon").arg(dir).env_clear().current_dir("/");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
-        child.stdin.take().map(|stdin| serde_json::to_writer(stdin, config)).transpose()?;
+        child
+            .stdin
+            .take()
+            .map(|mut stdin| stdin.write_all(&serde_json::to_vec(start)?))
+            .transpose()?;
         let complaint = child.wait_with_output()?.stdout;
         if !complaint.is_empty() {
             return Err(io::Error::other(String::from_utf8_lossy(&complaint)));
@@ -77,10 +83,20 @@ impl Daemon {
         Self::connect(dir)
     }
 
+    fn send(&mut self, request: &Request) -> io::Result<()> {
+        self.stream.get_mut().write_all((serde_json::to_string(request)? + "\n").as_bytes())
+    }
+
+    /// Takes its sockets. One that does not hand them over is killed.
+    pub(super) fn take_over(&mut self) -> Sockets {
+        let sockets =
+            self.send(&Request::HandOver).and_then(|()| Sockets::receive(self.stream.get_ref()));
+        sockets.inspect_err(|_| self.kill()).unwrap_or_default()
+    }
+
     fn ask(&mut self, request: &Request) -> io::Result<Status> {
-        let mut line = serde_json::to_string(request)? + "\n";
-        self.stream.get_mut().write_all(line.as_bytes())?;
-        line.clear();
+        self.send(request)?;
+        let mut line = String::new();
         self.stream.read_line(&mut line)?;
         Ok(serde_json::from_str(&line)?)
     }
@@ -91,6 +107,10 @@ impl Daemon {
             // Frees the port of the kernel's tunnel at once.
             let _ = route::remove_link(&mut wire, router::TUNNEL);
         }
+        self.kill();
+    }
+
+    fn kill(&self) {
         if pidfd_send_signal(&self.process, Signal::KILL).is_ok() {
             let _ = poll(&mut [PollFd::new(&self.process, PollFlags::IN)], Some(&EXIT_TIMEOUT));
         }
@@ -121,15 +141,34 @@ pub(crate) struct Session {
 
 impl Session {
     /// Adopts the daemon that runs with this configuration, or starts one.
-    pub(crate) fn open(program: &Path, dir: &Path, config: &Config) -> Result<Self, String> {
+    pub(crate) fn open(
+        program: &Path,
+        dir: &Path,
+        config: &Config,
+        plan: &Plan,
+        bridge: &Bridge,
+    ) -> Result<Self, String> {
+        let start = |predecessor| {
+            let (plan, host) = (Update::between(None, plan), bridge.subnet().gateway());
+            Daemon::start(program, dir, &Start { config: config.clone(), plan, host, predecessor })
+        };
         let open = || {
             if let Ok(mut daemon) = Daemon::connect(dir) {
-                if daemon.ask(&Request::Status).is_ok_and(|it| it.digest == config.digest()) {
-                    return Ok(daemon);
+                match daemon.ask(&Request::Status) {
+                    Ok(status) if status.digest == config.digest() => return Ok(daemon),
+                    Ok(status) if config.can_take_over(&status) => match start(Some(status)) {
+                        Ok(successor) => return Ok(successor),
+                        // A daemon that cannot start must not end the one that works.
+                        Err(error) if Self::is_running(dir) => return Err(error),
+                        Err(error) => {
+                            tracing::warn!(%error, "the network daemon's handover failed")
+                        }
+                    },
+                    _ => {}
                 }
                 daemon.stop();
             }
-            Daemon::start(program, dir, config)
+            start(None)
         };
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
         let mut wire = executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it))?;
@@ -156,6 +195,15 @@ impl Session {
     /// Whether a daemon of this directory runs.
     pub(crate) fn is_running(dir: &Path) -> bool {
         Daemon::connect(dir).is_ok()
+    }
+
+    /// Whether a daemon of another build still has connections.
+    pub(crate) fn is_draining(dir: &Path) -> bool {
+        File::open(dir.join(LOG)).is_ok_and(|log| {
+            log.try_lock()
+                .and_then(|()| log.unlock().map_err(std::fs::TryLockError::Error))
+                .is_err()
+        })
     }
 
     /// Ends the daemon of this directory, if there is one, and takes its router off the bridge.

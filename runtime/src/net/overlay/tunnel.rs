@@ -40,6 +40,23 @@ pub(super) enum Tunnel {
     Userspace(Userspace),
 }
 
+pub(super) const KERNEL: &str = "kernel";
+
+pub(super) enum Port {
+    Bound(UdpSocket),
+    /// The kernel's interface exists already, and has this one.
+    OfKernel(u16),
+}
+
+impl Port {
+    pub(super) fn number(&self) -> io::Result<u16> {
+        match self {
+            Self::Bound(socket) => Ok(socket.local_addr()?.port()),
+            Self::OfKernel(port) => Ok(*port),
+        }
+    }
+}
+
 /// Binds the tunnel's port in the calling thread's namespace, or any port if that one is taken.
 pub(super) fn bind(mut at: SocketAddr) -> io::Result<UdpSocket> {
     let until = Instant::now() + PORT_WAIT;
@@ -71,18 +88,17 @@ fn bind_once(at: SocketAddr) -> io::Result<UdpSocket> {
 
 impl Tunnel {
     /// Creates the interface in the calling thread's namespace. `host` and `socket` are the host's.
-    pub(super) fn open(
-        config: &Config,
-        host: &mut Wire,
-        socket: UdpSocket,
-    ) -> Result<Self, String> {
-        if !config.userspace && Kernel::create(host).is_ok() {
-            let port = socket.local_addr().map_err(|error| error.to_string())?.port();
-            drop(socket);
-            return Kernel::open(config.secret_key, port)
-                .map(Self::Kernel)
-                .map_err(|it| chain(&it));
-        }
+    pub(super) fn open(config: &Config, host: &mut Wire, socket: Port) -> Result<Self, String> {
+        let port = socket.number().map_err(|error| error.to_string())?;
+        let socket = match socket {
+            Port::Bound(socket) if config.userspace || Kernel::create(host).is_err() => socket,
+            unneeded => {
+                drop(unneeded);
+                return Kernel::open(config.secret_key, port)
+                    .map(Self::Kernel)
+                    .map_err(|it| chain(&it));
+            }
+        };
         Userspace::open(config.secret_key, socket).map(Self::Userspace).map_err(|error| {
             format!("the kernel has no WireGuard, and /dev/net/tun cannot be used: {error}")
         })
@@ -90,7 +106,7 @@ impl Tunnel {
 
     pub(super) fn kind(&self) -> &'static str {
         match self {
-            Self::Kernel(_) => "kernel",
+            Self::Kernel(_) => KERNEL,
             Self::Userspace(_) => "userspace",
         }
     }

@@ -32,7 +32,7 @@ pub(super) struct Balancer {
 impl Balancer {
     pub(super) fn start(rules: Ruleset) -> Result<Self, WireError> {
         let mut wire = Wire::open(NETLINK_NETFILTER)?;
-        rules.write(&mut wire, table(), None)?;
+        rules.replace(&mut wire, table())?;
         let (generation, served) = (nft::generation(&mut wire), BTreeSet::new());
         Ok(Self { wire, pools: Arc::default(), served, written: rules, generation })
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,13 +19,14 @@ use tokio::task::JoinSet;
 use super::Failure;
 use super::balancer::Balancer;
 use crate::net::overlay::floating::FloatingAddresses;
+use crate::net::overlay::handover::Sockets;
 use crate::net::overlay::ingress::Listeners;
 use crate::net::overlay::links::{Action, Links, Probe, parse_probe};
 use crate::net::overlay::names::Names;
-use crate::net::overlay::plan::{Config, Link, Plan, Status, Update, link_address};
-use crate::net::overlay::pools::{Pools, Starts, Unreachable};
+use crate::net::overlay::plan::{Config, Link, Plan, Start, Status, Update, link_address};
+use crate::net::overlay::pools::{Starts, Unreachable};
 use crate::net::overlay::router::{self, AUDIT_EVERY, Route, TUNNEL, single};
-use crate::net::overlay::tunnel::{Tunnel, TunnelPeer};
+use crate::net::overlay::tunnel::{Port, Tunnel, TunnelPeer};
 use crate::net::overlay::{DOCKER_RESOLVER, GATEWAY, api_relay, dns, rules};
 use crate::net::wire::{Wire, WireError};
 use crate::net::{Subnet, route};
@@ -58,6 +60,7 @@ pub(super) struct Network {
     audited: Instant,
     /// What the last audit could not repair.
     damage: Option<String>,
+    sockets: Sockets,
     _servers: JoinSet<()>,
 }
 
@@ -78,15 +81,16 @@ struct Mesh {
 }
 
 impl Network {
-    pub(super) async fn start(
-        config: Config,
-        (host_links, socket): (&mut Wire, std::net::UdpSocket),
+    pub(super) fn start(
+        Start { config, plan, host, predecessor }: Start,
+        mut sockets: Sockets,
+        (host_links, socket): (&mut Wire, Port),
         host_runtime: Handle,
         floating: FloatingAddresses,
     ) -> Result<Self, Failure> {
         let mut wire = Wire::open(NETLINK_ROUTE)?;
         router::set_up(&mut wire, &config)?;
-        let (port, own) = (socket.local_addr()?.port(), link_address(config.block));
+        let (port, own) = (socket.number()?, link_address(config.block));
         let tunnel = Tunnel::open(&config, host_links, socket);
         let index = route::index(&mut wire, if tunnel.is_ok() { TUNNEL } else { "lo" })?
             .unwrap_or_default();
@@ -94,20 +98,23 @@ impl Network {
         if tunnel.is_ok() {
             route::raise(&mut wire, TUNNEL, &[])?;
         }
-        let mesh = Mesh {
+        let mut mesh = Mesh {
             wire,
             tunnel: tunnel.map(|it| (it, index)),
             port,
-            probes: UdpSocket::bind((own, PROBE_PORT)).await?,
+            probes: sockets.udp((own, PROBE_PORT).into())?,
             links: Links::new(config.block),
             paths: Vec::new(),
             routes: BTreeMap::new(),
             is_lost: false,
             counted: (Instant::now(), 0),
         };
-        let (plan, host) = (Arc::<Plan>::default(), Ipv4Addr::UNSPECIFIED);
+        let (plan, now) = (plan.apply_to(&Plan::default()), Instant::now());
+        let paths = predecessor.map(|status| status.links).unwrap_or_default();
+        mesh.links.inherit(now, &paths);
+        let pools = Starts::default().pools(now, &plan, &paths);
         // Without its rules the router would connect all networks, so it does not start then.
-        let balancer = Balancer::start(rules::of(&config, &plan, host, &Pools::new()))?;
+        let balancer = Balancer::start(rules::of(&config, &plan, host, &pools))?;
         let names = watch::Sender::new(Arc::new(Names::new(
             config.range,
             host,
@@ -117,13 +124,14 @@ impl Network {
         let (server, mut servers) =
             (dns::Server::new(names.subscribe(), host_runtime.clone()), JoinSet::new());
         for address in [GATEWAY, DOCKER_RESOLVER, config.node_address()] {
-            server.listen(address, &mut servers).await?;
+            server.listen(address, &mut sockets, &mut servers)?;
         }
-        let api_port = api_relay::listen(host_runtime, &mut servers).await?;
+        let api_port = api_relay::listen(host_runtime, &mut sockets, &mut servers)?;
         let (proxy, warnings) = (Listeners::new(), Vec::new());
-        Ok(Self {
+        let mut network = Self {
             config,
-            plan,
+            sockets,
+            plan: Arc::default(),
             host,
             mesh,
             balancer,
@@ -137,7 +145,21 @@ impl Network {
             audited: Instant::now(),
             damage: None,
             _servers: servers,
-        })
+        };
+        network.set_plan(plan, host);
+        network.sockets.close_unused();
+        Ok(network)
+    }
+
+    /// Leaves the interfaces, rules and floating addresses in place. Only the proxy's connections go on.
+    pub(super) fn hand_over(mut self, successor: impl AsFd) -> Listeners {
+        self.proxy.stop_accepting();
+        if let Ok((Tunnel::Userspace(tunnel), _)) = self.mesh.tunnel {
+            tunnel.detach();
+        }
+        // A successor that gets none kills this daemon.
+        let _ = self.sockets.send(successor);
+        self.proxy
     }
 
     pub(super) fn has_tasks(&self) -> bool {
@@ -170,7 +192,10 @@ impl Network {
     }
 
     pub(super) fn apply(&mut self, update: Update, host: Ipv4Addr) {
-        let plan = update.apply_to(&self.plan);
+        self.set_plan(update.apply_to(&self.plan), host);
+    }
+
+    fn set_plan(&mut self, plan: Plan, host: Ipv4Addr) {
         let has_new_peers = plan.peers != self.plan.peers;
         self.mesh.links.set_peers(plan.peers.iter().map(|it| it.block).collect());
         self.mesh.links.set_metered(plan.is_metered);
@@ -242,7 +267,8 @@ impl Network {
             self.balancer.balance(rules, &self.plan, Arc::clone(&pools)).err().map(|it| chain(&it)),
         ];
         self.updated = failures.iter().all(Option::is_none).then_some(now);
-        self.warnings = self.proxy.update(&self.plan.ingress, &pools, down.clone());
+        self.warnings =
+            self.proxy.update(&self.plan.ingress, &pools, down.clone(), &mut self.sockets);
         let failed = |why| format!("the cluster network cannot be updated: {why}");
         self.warnings.extend(failures.into_iter().flatten().map(failed));
         let names = Names::new(self.config.range, self.host, Arc::clone(&self.plan), pools);
@@ -262,6 +288,7 @@ impl Network {
             floating,
             host_networks: BTreeSet::new(),
             digest: self.config.digest(),
+            layout: self.config.layout(),
             tunnel: tunnel.ok().map(|(it, _)| it.kind().to_owned()),
             port: self.mesh.port,
             links: self.mesh.paths.clone(),

@@ -34,6 +34,10 @@ impl Slots {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).total >= TOTAL_MAX
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).total == 0
+    }
+
     pub(super) fn take(&self, address: IpAddr) -> Option<Slot> {
         // One IPv6 host can use any address of its /64.
         let client = match address {

@@ -13,8 +13,8 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute,
-    WireguardCmd, WireguardMessage, WireguardPeer, WireguardPeerAttribute as Attribute,
-    WireguardPeerFlags,
+    WireguardCmd, WireguardDeviceFlags, WireguardMessage, WireguardPeer,
+    WireguardPeerAttribute as Attribute, WireguardPeerFlags,
 };
 use netlink_sys::protocols::NETLINK_GENERIC;
 
@@ -63,6 +63,7 @@ impl Kernel {
         kernel.set(vec![
             WireguardAttribute::PrivateKey(secret_key),
             WireguardAttribute::ListenPort(port),
+            WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers),
         ])?;
         Ok(kernel)
     }

@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::thread;
 use std::time::Duration;
@@ -41,6 +42,8 @@ const OVERHEAD: usize = 32;
 /// Message types of WireGuard.
 const COOKIE_REPLY: u8 = 3;
 const DATA: u8 = 4;
+/// No peer has this address.
+const UNROUTED: (Ipv4Addr, u16) = (Ipv4Addr::new(169, 254, 1, 2), 9);
 /// Keeps a persistent error from using a whole processor.
 const ERROR_PAUSE: Duration = Duration::from_millis(1);
 
@@ -58,6 +61,7 @@ struct Shared {
     udp: UdpSocketState,
     tun: SyncDevice,
     peers: RwLock<Peers>,
+    is_detached: AtomicBool,
 }
 
 #[derive(Default)]
@@ -98,7 +102,17 @@ impl Userspace {
         let public = PublicKey::from(&secret);
         let limiter = Arc::new(RateLimiter::new(&public, HANDSHAKES_PER_SECOND));
         let (is_ipv6, peers) = (socket.local_addr()?.is_ipv6(), RwLock::default());
-        let shared = Arc::new(Shared { secret, public, limiter, socket, is_ipv6, udp, tun, peers });
+        let shared = Arc::new(Shared {
+            secret,
+            public,
+            limiter,
+            socket,
+            is_ipv6,
+            udp,
+            tun,
+            peers,
+            is_detached: false.into(),
+        });
         for (name, run) in
             [("encrypt", Shared::encrypt as fn(&Shared)), ("decrypt", Shared::decrypt)]
         {
@@ -106,6 +120,24 @@ impl Userspace {
             thread::Builder::new().name(name.to_owned()).spawn(move || run(&shared))?;
         }
         Ok(Self { shared, next_index: 0 })
+    }
+
+    /// Ends both threads, and leaves the interface with its routes to another daemon.
+    pub(in crate::net::overlay) fn detach(self) {
+        let _ = self.shared.tun.persist();
+        self.shared.is_detached.store(true, Ordering::Relaxed);
+        // Each thread is woken from its read.
+        let _ = rustix::net::shutdown(&self.shared.socket, rustix::net::Shutdown::Read);
+        let wake = || {
+            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+            socket.set_nonblocking(true)?;
+            let socket = tokio::net::UdpSocket::from_std(socket)?;
+            socket.bind_device(Some(TUNNEL.as_bytes()))?;
+            socket.into_std()?.send_to(&[0], UNROUTED)
+        };
+        while Arc::strong_count(&self.shared) > 1 && wake().is_ok() {
+            thread::sleep(ERROR_PAUSE);
+        }
     }
 
     pub(super) fn set_peers(&mut self, wanted: &[TunnelPeer]) {
@@ -198,7 +230,7 @@ impl Shared {
         let (mut whole, mut sizes) = (vec![0; BATCH_BYTES], [0; IDEAL_BATCH_SIZE]);
         let mut packets = vec![[0; PACKET_BYTES - OVERHEAD]; IDEAL_BATCH_SIZE];
         let mut sealed = vec![0; SEND_BYTES_MAX + PACKET_BYTES];
-        loop {
+        while !self.is_detached.load(Ordering::Relaxed) {
             // The packets of one read belong to one flow. All but the last have the same size.
             let Ok(count) = self.tun.recv_multiple(&mut whole, &mut packets, &mut sizes, 0) else {
                 thread::sleep(ERROR_PAUSE);
@@ -235,7 +267,7 @@ impl Shared {
         let mut packets: Vec<Vec<u8>> =
             (0..SEGMENTS_MAX).map(|_| Vec::with_capacity(BATCH_BYTES)).collect();
         let mut table = GROTable::default();
-        loop {
+        while !self.is_detached.load(Ordering::Relaxed) {
             if self
                 .udp
                 .recv((&self.socket).into(), &mut [IoSliceMut::new(&mut received)], &mut meta)
