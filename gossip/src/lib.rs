@@ -45,3 +45,6 @@ pub use store::journal_error::JournalError;
 pub use store::recovery::damaged_journal;
 pub use transport::probe::is_running;
 pub use transport::stream::PeerStream;
+
+/// The format of the journal that this build writes.
+pub const JOURNAL_FORMAT: u32 = store::journal::FORMAT;

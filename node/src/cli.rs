@@ -22,7 +22,9 @@ mod job;
 mod kube;
 mod manual;
 pub(crate) mod output;
+mod release;
 mod task;
+mod upgrade;
 pub(crate) mod usage;
 mod version;
 
@@ -110,6 +112,7 @@ fn command() -> clap::Command {
 pub(crate) fn main() -> ExitCode {
     token::hide();
     let words: Vec<_> = std::env::args_os().collect();
+    host::confirmed::exec(&words);
     let parsed = flags::read_run(&words).map_or_else(|| flags::read(command, &words), Ok);
     let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
@@ -148,6 +151,8 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     let Global { data, socket, peer, context, .. } = cli.global;
     match cli.command {
         Command::Version => return version::run(out),
+        Command::UpgradeCheck { formats } => return upgrade::check(&formats),
+        Command::UpgradeGuard => return block_on(host::guard::run()),
         Command::Manual(ref command) => return manual::run(command),
         Command::Demo { ui } => return block_on(crate::demo::run(ui.then_some(out))).map(|()| 0),
         Command::PiSlice => {
@@ -322,6 +327,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         Command::Alert { command } => cluster::monitoring::alert(command, client, out).await,
         Command::Cluster { command } => cluster::settings::run(command, client, out).await,
         Command::Syslog { command } => cluster::monitoring::syslog(command, client, out).await,
+        Command::Upgrade(args) => upgrade::run(args, client, out).await,
         Command::Why { job } => why::run(&job, client, out).await,
         Command::Conflicts => conflicts::run(client, out).await,
         Command::Events(args) => events::run(args, client, out).await,
@@ -343,6 +349,8 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Demo { .. }
         | Command::Schema
         | Command::PiSlice
+        | Command::UpgradeCheck { .. }
+        | Command::UpgradeGuard
         | Command::Version => {
             Err(Complaint::new("usage", "this command does not use an agent").into())
         }

@@ -238,7 +238,7 @@ const AGENT_LAYERS: [&[&str]; 16] = [
     &["network", "volumes"],
     &["jobs", "tasks"],
     &["containers", "frameworks", "kubernetes"],
-    &["backups", "projects"],
+    &["backups", "projects", "upgrades"],
     &["monitoring"],
     &["service"],
     &["event_loop", "lib"],

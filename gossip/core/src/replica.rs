@@ -15,4 +15,5 @@ pub mod outcomes;
 pub mod overlay;
 pub mod settings;
 pub mod state;
+pub mod upgrade;
 pub mod volume;

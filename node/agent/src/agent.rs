@@ -54,6 +54,8 @@ impl std::ops::Deref for Agent {
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
     pub(crate) commit: &'static str,
+    pub(crate) release_keys: Vec<String>,
+    pub(crate) runs_containers: bool,
     /// This node.
     pub(crate) node: NodeId,
     /// Its private key, which decrypts secrets.

@@ -46,6 +46,7 @@ use crate::host::launch::naming;
 use crate::host::launch::request::Here;
 use crate::service::Service;
 use crate::tasks::calls;
+use crate::upgrades::Restart;
 use crate::{host, images};
 
 /// An empty file in a data directory that came from a backup, until the others have taken its agent in.
@@ -78,6 +79,8 @@ pub struct Options {
     pub trust_jobs: bool,
     /// Keep no copies of replicated volumes.
     pub witness: bool,
+    /// The minisign public keys whose releases this node runs.
+    pub release_keys: Vec<String>,
     /// Look for members on this network by multicast DNS.
     pub mdns: bool,
     /// Bytes a second to be sent of images; without a budget if not said.
@@ -146,8 +149,8 @@ pub enum Purpose {
     Join(String),
 }
 
-/// Runs the agent until it is told to go down.
-pub async fn run(mut options: Options, frontend: Frontend) -> Result<(), Complaint> {
+/// Runs the agent until it is told to go down, or until another build is to take its place.
+pub async fn run(mut options: Options, frontend: Frontend) -> Result<Option<Restart>, Complaint> {
     let mut terminate = signals::signals()?;
     let mut ready = options.ready.take().map(Ready);
     loop {
@@ -171,10 +174,12 @@ pub async fn run(mut options: Options, frontend: Frontend) -> Result<(), Complai
         (ended, terminate) = match tokio::spawn(run).await.map_err(JoinError::try_into_panic) {
             Ok(over) => over,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            Err(Err(_runtime_is_gone)) => return Ok(()),
+            Err(Err(_runtime_is_gone)) => return Ok(None),
         };
-        if ended? == steps::Ended::Down {
-            return Ok(());
+        match ended? {
+            steps::Ended::Down => return Ok(None),
+            steps::Ended::Restart(restart) => return Ok(Some(*restart)),
+            steps::Ended::Anew => {}
         }
         (options.purpose, options.anew) = (Purpose::Resume, false);
         options.wait_for_ports().await;
@@ -263,7 +268,11 @@ async fn start_behind(
         })?;
     let network = crate::network::Hub::new(&options.listen, &runtime.runtime);
     let mirror_listener = crate::volumes::mirrors::listener(&options.listen, &gossip.addresses);
+    let software = crate::upgrades::at_start(&options.data, options.commit, &options.release_keys);
+    let runs_containers = support.no_containers.is_none();
     let card = NodeCard {
+        level: software.level(),
+        software: Some(software.into()),
         mirror_port: mirror_listener.as_ref().ok().map(|address| address.port()),
         overlay: network.card(&key),
         volumes,
@@ -334,6 +343,8 @@ async fn start_behind(
         mirror_listener,
         commit: options.commit,
         node,
+        release_keys: options.release_keys.clone(),
+        runs_containers,
         key,
         name: options.name.clone(),
         data: options.data.clone(),

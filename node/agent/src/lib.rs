@@ -22,5 +22,6 @@ mod projects;
 pub mod service;
 pub mod store;
 mod tasks;
+pub mod upgrades;
 pub mod usage;
 mod volumes;

@@ -84,6 +84,15 @@ impl NetworkManager {
         }
     }
 
+    /// Whether the daemon, if one is needed, runs and reaches a node that it should.
+    pub(crate) fn works(&self) -> bool {
+        locked(&self.hub.seen).status.as_ref().is_none_or(|status| {
+            status.as_ref().is_ok_and(|status| {
+                status.links.is_empty() || status.links.iter().any(|link| link.via.is_some())
+            })
+        })
+    }
+
     /// What is wrong with this host's part of the network.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let (name, seen) = (&self.agent.facts.name, locked(&self.hub.seen));

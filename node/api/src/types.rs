@@ -7,6 +7,7 @@
 pub mod impact;
 pub mod monitoring;
 pub mod settings;
+pub mod upgrade;
 
 use std::collections::BTreeMap;
 

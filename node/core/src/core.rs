@@ -225,6 +225,7 @@ impl Core {
                 self.with_allocations(|it, cx, out| it.pod_event(cx, now, &id, event, out))
             }
             Input::Stock(stock) => self.worker.bidding.set_stock(stock),
+            Input::Software(software) => self.cluster.report_software(software, &mut self.outbox),
             Input::Overlay(report) => self.cluster.report_overlay(*report, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))

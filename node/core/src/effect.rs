@@ -157,6 +157,8 @@ pub enum Input {
     Stock(Stock),
     /// What the agent found out for its end of the cluster network.
     Overlay(Box<gossip_core::overlay::OverlayReport>),
+    /// For the card.
+    Software(Box<gossip_core::upgrade::Software>),
     /// The fetch of an image ahead of an update is over.
     Fetched {
         /// Whose successor needs it.

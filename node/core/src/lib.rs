@@ -20,6 +20,7 @@ mod outbox;
 pub mod policy;
 pub mod problems;
 pub mod scheduler;
+pub mod upgrade;
 pub mod view;
 pub mod worker;
 

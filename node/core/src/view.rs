@@ -309,6 +309,10 @@ pub struct NodeView {
     pub addresses: Vec<String>,
     /// Its program's version.
     pub version: String,
+
+    /// Its daemons of another build.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub old_daemons: Vec<String>,
     /// Whether it holds tasks to what they asked for.
     pub enforces_limits: bool,
     /// How far from the founder.

@@ -56,3 +56,6 @@ fn fenced() -> std::io::Error {
     let cause = "the volume has another primary or connection";
     std::io::Error::new(std::io::ErrorKind::ConnectionAborted, cause)
 }
+
+/// The format of the state files that this build writes.
+pub const STATE_FORMAT: u32 = storage::state_file::FORMAT;

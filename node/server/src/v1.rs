@@ -16,6 +16,7 @@ mod route;
 mod tasks;
 mod terminal;
 mod tokens;
+mod upgrades;
 mod volumes;
 
 use axum::body::Body;
@@ -57,6 +58,7 @@ fn routes() -> impl Iterator<Item = Route> {
         networks::routes(),
         namespaces::routes(),
         tokens::routes(),
+        upgrades::routes(),
         frameworks::routes(),
         own,
     ]

@@ -287,6 +287,9 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: super::cluster::settings::ClusterCommand,
     },
+    /// Upgrade all nodes to a signed release, one at a time
+    #[command(after_help = super::upgrade::EXAMPLES)]
+    Upgrade(super::upgrade::UpgradeArgs),
     /// Send problems to a webhook, ntfy, Slack or Alertmanager
     #[command(subcommand_required = true, after_help = monitoring::ABOUT_ALERT)]
     Alert {
@@ -411,4 +414,13 @@ pub(super) enum Command {
     /// Relay standard input and output to the agent, for an SSH context
     #[command(hide = true)]
     DialStdio,
+    /// Check that this build can follow one with these formats
+    #[command(hide = true)]
+    UpgradeCheck {
+        /// As JSON
+        formats: String,
+    },
+    /// Watch an agent that is on trial
+    #[command(hide = true)]
+    UpgradeGuard,
 }

@@ -1,9 +1,11 @@
 //! Commands that manage the agent on this host.
 
 pub(crate) mod backup;
+pub(crate) mod confirmed;
 mod daemon;
 pub(crate) mod doctor;
 pub(crate) mod down;
+pub(crate) mod guard;
 mod listeners;
 pub(crate) mod paths;
 pub(crate) mod plan;

@@ -98,7 +98,7 @@ pub struct NodeCard {
     /// What it offers of the disk under its data directory, in bytes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub disk_bytes: u64,
-    /// Its program's [`LEVEL`].
+    /// Its program's [`LEVEL`], or that of the previous one until an upgrade is finalized.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub level: u32,
     /// Whom it wants as witnesses, of jobs where it was one.
@@ -125,6 +125,9 @@ pub struct NodeCard {
     /// Whether it votes for replicated volumes, but keeps no copies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
+    /// `None` if it cannot upgrade itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub software: Option<Box<crate::upgrade::Software>>,
 }
 
 impl NodeCard {
@@ -154,6 +157,7 @@ impl NodeCard {
             overlay: None,
             mirror_port: None,
             witness: false,
+            software: None,
         }
     }
 

@@ -82,6 +82,8 @@ pub enum Kind {
     Settings,
     /// Where a restored cluster comes from.
     Origin,
+    /// The latest [`Upgrade`](crate::upgrade::Upgrade).
+    Upgrade,
 }
 
 impl Kind {
@@ -113,6 +115,7 @@ impl Kind {
             Self::Syslog => "syslog",
             Self::Settings => "settings",
             Self::Origin => "origin",
+            Self::Upgrade => "upgrade",
         }
     }
 

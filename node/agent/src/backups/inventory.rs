@@ -36,6 +36,7 @@ pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
         Kind::Backup,
         Kind::BackupStatus,
         Kind::Origin,
+        Kind::Upgrade,
         Kind::AlertState,
         Kind::Retained,
         Kind::Framework,

@@ -134,18 +134,19 @@ pub(crate) struct Running {
     removals: usize,
     down: Option<(How, oneshot::Sender<()>, Option<Instant>)>,
     down_too: Vec<oneshot::Sender<()>>,
-    /// It goes down to start again at once.
-    begins_anew: bool,
+    /// What follows once it is down.
+    then: Ended,
     socket_path: PathBuf,
 }
 
 /// Why an agent ended that had no reason to complain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum Ended {
     /// It was told to.
     Down,
     /// It is to start again.
     Anew,
+    Restart(Box<crate::upgrades::Restart>),
 }
 
 /// What an owned task came to.
@@ -160,8 +161,8 @@ enum Done {
     Checked(checks::Asked, Answer),
     /// An ended task's output is gone.
     Removed,
-    /// The host has GPUs that the ledger lacks.
-    GpusAdded,
+    /// The agent is to start again.
+    Reload(Ended),
     /// Nothing more.
     Nothing,
 }
@@ -229,7 +230,7 @@ impl Running {
             removals: 0,
             down: None,
             down_too: Vec::new(),
-            begins_anew: false,
+            then: Ended::Down,
             socket_path,
         };
         for (id, (start, _)) in parts.found {
@@ -250,7 +251,16 @@ impl Running {
         running.parts.agent.tasks.spawn(wiring::serve(service, frontend, sockets));
         let here = running.here.clone();
         running.work.spawn(async move {
-            if here.gpus_added().await { Done::GpusAdded } else { Done::Nothing }
+            if here.gpus_added().await {
+                tracing::info!("found new GPUs; reloading the agent");
+                Done::Reload(Ended::Anew)
+            } else {
+                Done::Nothing
+            }
+        });
+        let upgraded = Box::pin(running.parts.upgrades.clone().run());
+        running.work.spawn(async move {
+            upgraded.await.map_or(Done::Nothing, |next| Done::Reload(Ended::Restart(next.into())))
         });
         running.forget_tasks(running.over_by(&effects), &BTreeSet::new());
         running.perform(effects);
@@ -274,7 +284,7 @@ impl Running {
         let mut wake = self.wake_at();
         let ended = loop {
             if self.may_leave() {
-                break Ok(if self.begins_anew { Ended::Anew } else { Ended::Down });
+                break Ok(self.then.clone());
             }
             let known = self.core.state().nodes().count();
             let arrived = known >= company || (known > 0 && Instant::now() >= ready_by);
@@ -461,12 +471,11 @@ impl Running {
                 self.removals -= 1;
                 Vec::new()
             }
-            Ok(Done::GpusAdded) if self.down.is_none() => {
-                tracing::info!("found new GPUs; reloading the agent");
-                self.begins_anew = true;
+            Ok(Done::Reload(then)) if self.down.is_none() => {
+                self.then = then;
                 self.question(Question::Down(How::TasksStay, oneshot::channel().0))
             }
-            Ok(Done::GpusAdded | Done::Nothing) => Vec::new(),
+            Ok(Done::Reload(_) | Done::Nothing) => Vec::new(),
             // A check of a task that ended.
             Err(error) if error.is_cancelled() => Vec::new(),
             Err(error) => {
@@ -495,7 +504,9 @@ impl Running {
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()
             }
             Question::Down(how, done) => {
-                self.begins_anew &= self.down.is_none();
+                if self.down.is_some() {
+                    self.then = Ended::Down;
+                }
                 if let Some((going, _, _)) = &self.down
                     && *going == How::TasksStop
                 {

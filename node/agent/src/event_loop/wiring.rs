@@ -51,6 +51,7 @@ pub(super) fn build(
         &jobs,
         (&kubernetes, &containers),
     );
+    let upgrades = crate::upgrades::Upgrades::new(&agent, &volumes, &network);
     let syslog = Syslog::new(&agent, &launcher);
     let problems = Problems::new(&agent, &flaws, &volumes, &network, &syslog);
     let alerts = Alerts::new(&agent, &problems);
@@ -72,6 +73,7 @@ pub(super) fn build(
             problems,
             alerts,
             syslog,
+            upgrades,
         },
         effects,
         listeners,

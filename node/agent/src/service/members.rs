@@ -107,6 +107,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .merge(chunks::local_routes().with_state(images.clone()))
         .merge(stretches::local_routes().with_state(images.clone()))
         .merge(crate::volumes::routes().with_state(volumes.clone()))
+        .merge(crate::upgrades::routes().with_state(service.parts.upgrades.clone()))
         .merge(crate::backups::routes().with_state(backups.clone()))
         .merge(crate::frameworks::routes().with_state(frameworks.clone()))
         .merge(crate::monitoring::routes(agent, problems, alerts))

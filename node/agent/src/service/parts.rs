@@ -11,6 +11,7 @@ mod monitoring;
 mod network;
 mod objects;
 mod projects;
+mod upgrades;
 mod volumes;
 
 use crate::agent::Agent;
@@ -48,4 +49,5 @@ pub(crate) struct Parts {
     pub(crate) problems: Problems,
     pub(crate) alerts: Alerts,
     pub(crate) syslog: Syslog,
+    pub(crate) upgrades: crate::upgrades::Upgrades,
 }

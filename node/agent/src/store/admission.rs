@@ -117,6 +117,17 @@ impl<'a> Admission<'a> {
 
     /// Checks a new version of a job, and sets whether it is confined.
     pub(crate) fn job(&self, spec: &mut JobSpec) -> Result<NewPorts, ServiceError> {
+        let mut held = self.state().nodes().filter_map(|(_, card)| card.software.as_ref()?.held);
+        if held.any(|formats| formats.job < spec.version) {
+            let complaint = starling_api::types::Complaint::new(
+                "not_finalized",
+                "the previous release could not read this job",
+            );
+            return Err(ServiceError::conflict(
+                complaint.hint("run `starling upgrade --finalize` first"),
+            ));
+        }
+
         if self.is_admin() {
             spec.confined = spec.confined
                 && (!self.is_admin_only(spec)
@@ -376,6 +387,7 @@ impl<'a> Admission<'a> {
                 | Kind::Syslog
                 | Kind::Settings
                 | Kind::Origin
+                | Kind::Upgrade
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -8,6 +8,7 @@ pub(super) mod convert;
 mod faults;
 mod full_disk;
 mod local;
+pub(crate) mod replacement;
 mod tasks;
 mod upkeep;
 
@@ -28,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::calls::{PATH, called};
 use self::local::{Facts, Local};
+use self::replacement::Daemon;
 use super::{VolumeManager, blocking, change, summary};
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
@@ -48,6 +50,7 @@ pub(super) struct Mirrors {
     status: watch::Sender<BTreeMap<u64, VolumeStatus>>,
     /// Ends the passes, which may be waiting for an event loop that has stopped.
     closing: CancellationToken,
+    replacement: replacement::Replacement,
 }
 
 /// Where the daemon listens, or why this host cannot run one. `addresses` are those on the card.
@@ -79,7 +82,12 @@ impl Mirrors {
             store: Store::new(agent.runtime.directory()),
             config: config(listen),
         });
-        Self { client, status: watch::Sender::default(), closing: agent.stop.child_token() }
+        Self {
+            client,
+            status: watch::Sender::default(),
+            closing: agent.stop.child_token(),
+            replacement: replacement::Replacement::default(),
+        }
     }
 
     /// Waits until the card shows what the daemon has reported after this call.
@@ -160,6 +168,7 @@ async fn discard_snapshots(store: Store) {
 /// Runs until the agent stops.
 pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     let Ok(client) = &manager.mirrors.client else {
+        manager.mirrors.replacement.note(Daemon::Unneeded);
         if manager
             .agent
             .store
@@ -232,9 +241,11 @@ async fn pass(
             .any(|(_, copy)| copy.mirror.is_some());
         (facts, plan, has_copies)
     };
-    let (facts, mut plan, has_copies) = manager.agent.store.look(look).await?;
+    let (mut facts, mut plan, has_copies) = manager.agent.store.look(look).await?;
+    let replacement = &manager.mirrors.replacement;
     let unpublished = convert::settle_drafts(manager, &client.store).await?;
     if facts.is_empty() && plan.deleted.is_empty() && !has_copies && locals.is_empty() {
+        replacement.note(Daemon::Unneeded);
         return Ok(false);
     }
     for Facts { mirror, .. } in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id))
@@ -251,19 +262,26 @@ async fn pass(
         if !is_active && status.volumes.is_empty() {
             daemon.quit(false)?;
         }
-        Ok(status.volumes)
+        Ok(status)
     };
     let statuses = match blocking(apply).await {
-        Ok(statuses) => statuses,
+        Ok(status) => {
+            replacement.note(match status.commit == client.config.commit {
+                true => Daemon::Current,
+                false if facts.iter().any(|volume| volume.has_last_run) => Daemon::Pinned,
+                false => Daemon::Old,
+            });
+            status.volumes
+        }
         // A daemon that is merely slow still serves its volumes.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-        Err(error) => locals
-            .keys()
-            .map(|id| {
-                (*id, VolumeStatus { error: Some(error.to_string()), ..VolumeStatus::default() })
-            })
-            .collect(),
+        Err(error) => {
+            replacement.note(Daemon::Unknown);
+            let failed = VolumeStatus { error: Some(error.to_string()), ..VolumeStatus::default() };
+            locals.keys().map(|id| (*id, failed.clone())).collect()
+        }
     };
+    facts.iter_mut().for_each(|volume| volume.must_unmount = replacement.is_due());
     let step = |facts: &Facts| {
         let id = facts.mirror.id;
         Some((

@@ -1,12 +1,18 @@
-//! The manifest of a release. The caller verifies its signature first.
+//! The manifest of a release, and its signature.
 
+use gossip_core::upgrade::{BuildId, SignedManifest};
+use minisign_verify::{PublicKey, Signature};
 use serde::Deserialize;
 
-/// What `starling version --json` prints.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct BuildId {
-    pub version: String,
-    pub commit: String,
+/// Takes a minisign public key, or the text of its file.
+pub fn parse_key(text: &str) -> Option<String> {
+    let key = text.split_whitespace().last()?;
+    PublicKey::from_base64(key).ok().map(|_| key.to_owned())
+}
+
+/// Builds of one version have no order. An invalid version is older than any valid one.
+pub fn is_older(build: &BuildId, other: &BuildId) -> bool {
+    semver::Version::parse(&build.version).ok() < semver::Version::parse(&other.version).ok()
 }
 
 /// `manifest.json` of a release.
@@ -17,7 +23,7 @@ pub struct Manifest {
     pub files: Vec<ReleaseFile>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub struct ReleaseFile {
     pub name: String,
     pub kind: FileKind,
@@ -43,9 +49,35 @@ pub enum BadManifest {
     Format(u32),
     #[error("{0:?} is not a plain file name")]
     Name(String),
+    #[error("the manifest has no valid signature of a trusted key")]
+    Signature,
 }
 
 impl Manifest {
+    pub const BYTES_MAX: u64 = 64 << 10;
+
+    pub fn verify(signed: &SignedManifest, keys: &[String]) -> Result<Self, BadManifest> {
+        let bytes = signed.manifest.as_bytes();
+        let verify = |key: &String| {
+            PublicKey::from_base64(key)?.verify(
+                bytes,
+                &Signature::decode(&signed.signature)?,
+                false,
+            )
+        };
+        if keys.iter().any(|key| verify(key).is_ok()) {
+            Self::parse(bytes)
+        } else {
+            Err(BadManifest::Signature)
+        }
+    }
+
+    pub fn file(&self, kind: FileKind, architecture: &str) -> Option<&ReleaseFile> {
+        self.files
+            .iter()
+            .find(|file| file.kind == kind && file.architecture.as_deref() == Some(architecture))
+    }
+
     pub fn parse(bytes: &[u8]) -> Result<Self, BadManifest> {
         #[derive(Deserialize)]
         struct Header {

@@ -47,6 +47,17 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn report_software(
+        &mut self,
+        software: Box<gossip_core::upgrade::Software>,
+        out: &mut Outbox,
+    ) {
+        if self.card.software.as_ref() != Some(&software) {
+            (self.card.level, self.card.software) = (software.level(), Some(software));
+            self.publish_card(out);
+        }
+    }
+
     pub(crate) fn publish_card(&self, out: &mut Outbox) {
         out.append(vec![Entry::Fact(Record::Card(self.card.clone()))]);
     }
@@ -71,6 +82,9 @@ impl Cluster {
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
             self.card.reservations.clone_from(&before.reservations);
+            if let (Some(own), Some(before)) = (&mut self.card.software, &before.software) {
+                own.progress.clone_from(&before.progress);
+            }
             if let (Some(own), Some(before)) = (&mut self.card.overlay, &before.overlay) {
                 (own.block, own.since) = (before.block, before.since);
                 (own.networks, own.floating) = (before.networks.clone(), before.floating.clone());

@@ -90,6 +90,12 @@ impl View<'_> {
                 .map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX)),
             addresses: card.addresses.clone(),
             version: card.version.clone(),
+
+            old_daemons: card
+                .software
+                .iter()
+                .flat_map(|software| software.old_daemons.clone())
+                .collect(),
             enforces_limits: card.enforces_limits,
             rank: card.chain.rank(),
             over: None,

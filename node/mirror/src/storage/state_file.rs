@@ -16,7 +16,7 @@ use crate::frames::{read_value, write_value};
 
 pub(crate) type Stored = mirror_core::Stored<NodeId>;
 
-const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 const SLOT_BYTES: u64 = 16 << 10;
 const HASH_BYTES: usize = 32;
 

@@ -21,7 +21,7 @@ mod inspect;
 mod remove;
 mod replace;
 
-fn is_confirmed(question: &str) -> io::Result<bool> {
+pub(crate) fn is_confirmed(question: &str) -> io::Result<bool> {
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
@@ -126,6 +126,7 @@ fn nodes(list: &Listing<NodeView>) -> Table {
         "ID",
         "VERSION",
         "CONDITIONS",
+        "OLD DAEMONS",
     ]);
     for node in &list.items {
         let me = if node.me { "*" } else { "" };
@@ -147,9 +148,10 @@ fn nodes(list: &Listing<NodeView>) -> Table {
             node.id.short(),
             node.version.clone(),
             conditions(node),
+            node.old_daemons.join(","),
         ]);
     }
-    table.without_empty("CONDITIONS")
+    table.without_empty("CONDITIONS").without_empty("OLD DAEMONS")
 }
 
 fn conditions(node: &NodeView) -> String {

@@ -92,6 +92,14 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
         Purpose::Join(_) => "join",
     };
     let mut args = vec!["agent-start".into(), "--purpose".into(), purpose.into()];
+    args.extend(flags(options));
+    args.extend(options.anew.then(|| "--new".into()));
+    args
+}
+
+/// The flags that give an agent these settings.
+pub(super) fn flags(options: &Options) -> Vec<std::ffi::OsString> {
+    let mut args = Vec::new();
     let mut flag = |name: &str, value: std::ffi::OsString| args.extend([name.into(), value]);
     flag("--data", options.data.clone().into());
     flag("--socket", options.socket.clone().into());
@@ -114,6 +122,9 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     if let Some(rate) = options.image_rate {
         flag("--image-rate", rate.to_string().into());
     }
+    for key in &options.release_keys {
+        flag("--release-key", key.into());
+    }
     for directory in &options.cdi {
         flag("--cdi", directory.clone().into());
     }
@@ -127,9 +138,7 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     if !options.mdns {
         args.push("--mdns=false".into());
     }
-    if options.anew {
-        args.push("--new".into());
-    }
+
     args
 }
 

@@ -1,4 +1,4 @@
-//! Applies the listener flags of `up` to a running agent, by restarting it. Its tasks keep running.
+//! Applies the listeners and release keys of `up` to a running agent, by restarting it. Its tasks keep running.
 //!
 //! Invariant: if the agent cannot start with the new settings, it starts with the previous ones.
 
@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::client::door::Door;
 
 /// Whether `up` or `join` started this process. Any other may have flags that were not saved.
-fn is_daemon(pid: u32) -> bool {
+pub(super) fn is_daemon(pid: u32) -> bool {
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     words.split(|byte| *byte == 0).any(|word| word == b"agent-start")
 }
@@ -29,13 +29,13 @@ pub(super) fn apply(
 ) -> Result<bool, Failed> {
     let saved = Settings::load(&places.data)?;
     let wanted = given.clone().or(saved.clone());
-    if wanted.tcp == saved.tcp {
+    if wanted.tcp == saved.tcp && wanted.release_keys == saved.release_keys {
         return Ok(false);
     }
     let is_service = service::check_supported(&places.data, &places.socket).is_ok()
         && block_on(async { Ok(service::runs(status.pid).await) })?;
     if !is_service && !is_daemon(status.pid) {
-        out.warn("warning: `starling up` did not start this agent, and cannot restart it with other listeners");
+        out.warn("warning: `starling up` did not start this agent, and cannot restart it with other settings");
         return Ok(false);
     }
     let save = |settings: &Settings| {

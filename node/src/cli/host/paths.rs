@@ -102,6 +102,11 @@ impl Places {
         }
     }
 
+    /// The data directory of that agent.
+    pub(crate) fn data_to_ask(&self) -> &Path {
+        if self.socket_to_ask() == self.socket { &self.data } else { Path::new(SYSTEM_DATA) }
+    }
+
     /// Where a daemon writes what it has to say.
     pub(crate) fn log(&self) -> PathBuf {
         self.data.join("agent.log")

@@ -24,7 +24,7 @@ use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
 
-const UNIT: &str = "starling.service";
+pub(super) const UNIT: &str = "starling.service";
 
 /// Directories that a reboot may empty.
 const TEMPORARY: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/dev/shm"];
@@ -110,7 +110,7 @@ fn is_installed() -> bool {
 
 /// Enables the unit and moves a running agent into it. Returns whether an agent runs.
 pub(crate) async fn install(places: &Places, out: Output) -> Result<bool, Failed> {
-    enable(out).await?;
+    enable(places, out).await?;
     let Some((_, status)) = up::running(places).await? else { return Ok(false) };
     if systemd::property(Some(UNIT), "MainPID").await? == status.pid.to_string() {
         return Ok(true);
@@ -133,16 +133,19 @@ pub(crate) async fn install(places: &Places, out: Output) -> Result<bool, Failed
 /// If not, the caller starts a daemon: it can create a cluster, and reports why a start fails.
 pub(crate) async fn resume(places: &Places, out: Output) -> Result<bool, Failed> {
     Ok(is_enabled().await
-        && enable(out).await.is_ok()
+        && enable(places, out).await.is_ok()
         && start(places).await.is_ok()
         && up::running(places).await?.is_some())
 }
 
-/// Points the unit at this binary and enables it.
-async fn enable(out: Output) -> Result<(), Complaint> {
-    let program = std::env::current_exe().map_err(|error| {
-        Complaint::new("service", "cannot find the path of this binary").because(error)
-    })?;
+/// Points the unit at the installed program, and enables it.
+async fn enable(places: &Places, out: Output) -> Result<(), Complaint> {
+    let installation = starling_agent::upgrades::Installation::new(&places.data);
+    let installed = installation.record().installed.filter(|_| installation.is_running());
+    let program =
+        installed.map_or_else(std::env::current_exe, |(program, _)| Ok(program)).map_err(
+            |error| Complaint::new("service", "cannot find the path of this binary").because(error),
+        )?;
     UnitFiles::system().install(&program)?;
     if TEMPORARY.iter().any(|dir| program.starts_with(dir))
         || program.ancestors().any(|path| path.metadata().is_ok_and(|it| it.uid() != 0))

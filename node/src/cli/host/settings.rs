@@ -55,6 +55,8 @@ pub(crate) struct Settings {
     pub(crate) image_rate: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) cdi: Vec<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) release_keys: Option<Vec<String>>,
     #[serde(flatten)]
     pub(crate) tcp: starling_agent::event_loop::TcpOptions,
 }
@@ -96,6 +98,7 @@ impl Settings {
             reserved_memory_bytes: self.reserved_memory_bytes.or(others.reserved_memory_bytes),
             trust_jobs: self.trust_jobs.or(others.trust_jobs),
             witness: self.witness.or(others.witness),
+            release_keys: self.release_keys.or(others.release_keys),
             mdns: self.mdns.or(others.mdns),
             image_rate: self.image_rate.or(others.image_rate),
             tcp: self.tcp.or(others.tcp),
@@ -122,6 +125,7 @@ impl Settings {
             reserved_memory: self.reserved_memory_bytes,
             trust_jobs: self.trust_jobs.unwrap_or(false),
             witness: self.witness.unwrap_or(false),
+            release_keys: self.release_keys.unwrap_or_default(),
             mdns: self.mdns.unwrap_or(true),
             // None and nothing at all are the same: no budget.
             image_rate: self.image_rate.filter(|rate| *rate > 0),

@@ -76,6 +76,10 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "BOOL", env = "STARLING_WITNESS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
     witness: Option<bool>,
+    /// Let `starling upgrade` install releases that this minisign public key has signed; repeat it for
+    /// several keys, or give `none`
+    #[arg(long, value_name = "KEY|FILE", value_parser = release_key, help_heading = "This host")]
+    release_key: Vec<String>,
     /// Use multicast DNS to find members whose addresses changed; defaults to true
     #[arg(long, value_name = "BOOL", env = "STARLING_MDNS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
@@ -160,6 +164,10 @@ fn node_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned()).map_err(|bad| bad.to_string())
 }
 
+fn release_key(text: &str) -> Result<String, String> {
+    if text == "none" { Ok(text.to_owned()) } else { crate::cli::release::read_key(text) }
+}
+
 fn address(text: &str, port: u16) -> Result<SocketAddr, String> {
     let ip = |ip: IpAddr| SocketAddr::new(ip, port);
     text.parse().or_else(|_no_port| text.parse().map(ip)).map_err(|_not_an_address| {
@@ -189,6 +197,8 @@ impl HostArgs {
             reserved_memory_bytes: self.reserved_memory,
             trust_jobs: self.trust_jobs,
             witness: self.witness,
+            release_keys: (!self.release_key.is_empty())
+                .then(|| self.release_key.into_iter().filter(|key| key != "none").collect()),
             mdns: self.mdns,
             image_rate: self.image_rate,
             tcp: self.tcp.options(),
@@ -411,12 +421,18 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let runtime = runtime.map_err(|error| {
         Failed::from(Complaint::new("start", "cannot start the agent's threads").because(error))
     })?;
+    let invocation = super::guard::Invocation::of(&options);
     let result = runtime
         .block_on(starling_agent::event_loop::run(options, starling_server::listen::FRONTEND));
     runtime.shutdown_background();
     let _hung_disk = std::io::Write::flush(&mut log);
-    result?;
-    Ok(0)
+    match result? {
+        Some(restart) => Err(invocation.restart(restart).into()),
+        None => {
+            starling_agent::upgrades::dismiss_guard();
+            Ok(0)
+        }
+    }
 }
 
 fn parse_reserve(text: &str) -> Result<u64, String> {

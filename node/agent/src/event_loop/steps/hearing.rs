@@ -77,7 +77,7 @@ impl Running {
                         "this data directory was restored from an older copy; restarting so \
                          that members accept this host's records"
                     );
-                    self.begins_anew = true;
+                    self.then = super::Ended::Anew;
                     let (done, _) = oneshot::channel();
                     inputs.extend(self.question(Question::Down(How::TasksStay, done)));
                 }

@@ -43,6 +43,7 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
         all.extend(conditions.filter_map(|condition| unfit(&card.name, condition)));
     }
     all.extend(clocks(core));
+    all.extend(crate::upgrades::conditions(core));
     all.extend(crate::jobs::conflicts::conditions(reader));
     all.extend(crate::volumes::problems::conditions(core));
     all.extend(crate::projects::impact::conditions(reader));

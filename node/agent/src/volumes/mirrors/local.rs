@@ -40,7 +40,9 @@ pub(super) struct Facts {
     placement: Option<MirrorPlacement>,
     users: Vec<AllocationId>,
     /// Whether a task is using it that would not start again.
-    has_last_run: bool,
+    pub(super) has_last_run: bool,
+    /// Whether its daemon is to be replaced.
+    pub(super) must_unmount: bool,
     health: Vec<TaskHealth>,
     /// Whether a task needs it that this node does not accept, because its disk is full.
     refuses_task: bool,
@@ -81,6 +83,7 @@ impl Facts {
         Self {
             replicas: replicas.map(|(node, _)| *node).collect(),
             mirror: mirror.clone(),
+            must_unmount: false,
             stated: core.volume_copies().get(&key).cloned(),
             placement: core.mirror_placement(mirror, failing),
             has_last_run: users.clone().any(|own| {
@@ -214,7 +217,8 @@ impl Local {
             .as_ref()
             .is_some_and(|(operation, _)| !matches!(operation, Operation::GrowOnline(_)));
         let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
-        report.is_mounted = is_up && successor.is_none() && offline_growth.is_none();
+        report.is_mounted =
+            is_up && successor.is_none() && offline_growth.is_none() && !facts.must_unmount;
 
         report.is_held = is_up && !status.may_serve;
         self.tasks.update(agent, &facts.users);
@@ -247,7 +251,11 @@ impl Local {
             self.start(client, id, Operation::Unmount);
         } else if let Some(node) = successor {
             primary = if is_unmounted && (!status.is_exported || is_overdue) { node } else { me };
-        } else if is_unmounted && status.may_serve && can_mount(facts, &report, is_overdue) {
+        } else if is_unmounted
+            && status.may_serve
+            && !facts.must_unmount
+            && can_mount(facts, &report, is_overdue)
+        {
             self.start(client, id, Operation::Mount(offline_growth));
         }
         // The placement rests on the previous report. If the copies have changed since, following it

@@ -126,7 +126,11 @@ impl AddArgs {
 }
 
 /// `door` leads to the current cluster, if there is one.
-pub(crate) async fn run(args: AddArgs, mut door: Option<Door>, out: Output) -> Result<u8, Failed> {
+pub(crate) async fn run(
+    mut args: AddArgs,
+    mut door: Option<Door>,
+    out: Output,
+) -> Result<u8, Failed> {
     args.check()?;
     if let Some(name) = args.cluster.as_deref() {
         door = contexts::exists(name).then(|| Door::remote(Some(name), None));
@@ -136,6 +140,7 @@ pub(crate) async fn run(args: AddArgs, mut door: Option<Door>, out: Output) -> R
         None => None,
     };
     let mut release = Release::open(args.release, cluster.as_ref().map(Cluster::version), out)?;
+    args.flags.extend(release.key.iter().map(|key| format!("--release-key={key}")));
     let (ssh_flags, mut failures, mut hosts) =
         (args.ssh.flags(), Failures { out, all: Vec::new() }, Vec::new());
     let founding = cluster

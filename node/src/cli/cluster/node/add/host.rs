@@ -13,8 +13,9 @@ use starling_api::types::{Complaint, Failure, Status};
 use tokio::io::{AsyncRead, AsyncReadExt, empty};
 use tokio_util::io::InspectReader;
 
-use super::release::{Package, Release};
+use super::release::Release;
 use crate::cli::output::Output;
+use crate::cli::release::Package;
 use crate::client::ssh::{Ssh, in_shell, last_errors};
 
 const INSTALLER: &str = include_str!("../../../../../packaging/install.sh");

@@ -1,0 +1,138 @@
+//! The order in which nodes restart during an upgrade. Each node computes it from its own view.
+//!
+//! The node that finds itself [next](Order::next) marks itself busy, and restarts only if no reachable
+//! member sees an [obstacle](Order::obstacle). Views may be stale, but each member knows its own step
+//! and each primary its own volumes.
+//!
+//! Invariant: no restart costs a volume its majority or its last in-sync copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_core::fact::NodeCard;
+use gossip_core::id::NodeId;
+use gossip_core::mirror::{Mirror, MirrorCopy, directory};
+use gossip_core::spec::reference;
+use gossip_core::upgrade::{Progress, Step};
+
+use crate::Core;
+
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub name: String,
+    pub step: Step,
+    pub is_reachable: bool,
+    pub holds_address: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Order {
+    pub members: BTreeMap<NodeId, Member>,
+    /// The newest report of each replicated volume, by its name.
+    pub volumes: BTreeMap<String, MirrorCopy>,
+}
+
+pub fn progress(card: &NodeCard, attempt: u32) -> Option<&Progress> {
+    card.software.as_ref()?.progress.as_ref().filter(|progress| progress.attempt == attempt)
+}
+
+impl Order {
+    pub fn of(core: &Core, attempt: u32) -> Self {
+        let member = |(node, card): (&NodeId, &NodeCard)| {
+            let unreported = if card.software.is_some() { Step::Fetching } else { Step::Done };
+            (
+                *node,
+                Member {
+                    name: card.name.clone(),
+                    step: progress(card, attempt).map_or(unreported, |progress| progress.step),
+                    is_reachable: !core.is_lost(node),
+                    holds_address: card
+                        .overlay
+                        .iter()
+                        .flat_map(|own| &own.floating)
+                        .any(|address| address.holds),
+                },
+            )
+        };
+        let volume = |mirror: &Mirror| {
+            let key = directory(mirror.id);
+            let copies = core.state().nodes().filter_map(|(_, card)| card.volumes.get(&key));
+            let newest =
+                copies.chain(core.volume_copies().get(&key)).max_by_key(|copy| copy.epoch)?;
+            Some((reference(&mirror.namespace, &mirror.name), *newest.mirror.clone()?))
+        };
+        Self {
+            members: core.state().nodes().map(member).collect(),
+            volumes: core.state().mirrors().filter_map(volume).collect(),
+        }
+    }
+
+    /// The earliest step of any member.
+    pub fn slowest(&self) -> Step {
+        self.members.values().map(|member| member.step).min().unwrap_or(Step::Fetching)
+    }
+
+    fn is_reachable(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| member.is_reachable)
+    }
+
+    /// Why the node must not restart its agent or its mirror daemon now.
+    pub fn obstacle(&self, node: &NodeId) -> Option<String> {
+        let own = self.members.get(node)?.step;
+        let others = || self.members.iter().filter(|(id, _)| *id != node).map(|(_, other)| other);
+        let waits_for = |other: &Member| {
+            let what = match other.step {
+                Step::Failed => "has failed",
+                // Even if it is unreachable, because the release may be the cause.
+                Step::Trial | Step::Handover => "is being upgraded",
+                Step::Fetching if other.is_reachable => "is not ready",
+                // A release that fails anywhere should pause no volume.
+                Step::Staged if other.is_reachable && own >= Step::Confirmed => {
+                    "is not upgraded yet"
+                }
+                _ => return None,
+            };
+            Some(format!("{} {what}", other.name))
+        };
+        if self.members.len() > 1 && !others().any(|other| other.is_reachable) {
+            return Some("its trial needs another reachable node".to_owned());
+        }
+        others().find_map(waits_for).or_else(|| {
+            self.volumes.iter().find_map(|(name, volume)| {
+                Some(format!("volume {name} {}", self.risk(volume, node)?))
+            })
+        })
+    }
+
+    fn risk(&self, volume: &MirrorCopy, node: &NodeId) -> Option<&'static str> {
+        volume.holders.get(node).or(volume.voters.get(node))?;
+        let remains = |other: &&NodeId| {
+            *other != node && volume.connected.contains(other) && self.is_reachable(other)
+        };
+        if !volume.primary.is_some_and(|primary| self.is_reachable(&primary)) {
+            Some("has no reachable primary")
+        } else if volume.voters.len() > 2
+            && 2 * volume.voters.iter().filter(remains).count() <= volume.voters.len()
+        {
+            Some("would lose its majority")
+        } else {
+            (volume.in_sync.iter().filter(remains).count() == 0)
+                .then_some("has no other copy in sync")
+        }
+    }
+
+    /// Primaries and the holders of floating addresses go last.
+    pub fn next(&self) -> Option<NodeId> {
+        let primaries =
+            BTreeSet::from_iter(self.volumes.values().filter_map(|volume| volume.primary));
+        let ready = self.members.iter().filter(|(node, member)| {
+            member.is_reachable
+                && matches!(member.step, Step::Staged | Step::Confirmed)
+                && self.obstacle(node).is_none()
+        });
+        ready
+            .min_by_key(|(node, member)| {
+                (primaries.contains(node), member.holds_address, &member.name)
+            })
+            .map(|(node, _)| *node)
+    }
+}

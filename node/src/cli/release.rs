@@ -1,0 +1,100 @@
+//! Reads a release from a directory or an HTTPS address.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use gossip_core::upgrade::SignedManifest;
+use sha2::{Digest, Sha256};
+use starling_api::remote::{Manifest, ReleaseFile, parse_key};
+use tempfile::TempDir;
+
+const ANSWER_WITHIN: Option<Duration> = Some(Duration::from_secs(30));
+const DOWNLOAD_WITHIN: Option<Duration> = Some(Duration::from_secs(3600));
+
+pub(crate) type Error = Box<dyn std::error::Error>;
+
+/// Takes a public key, or the path of its file.
+pub(crate) fn read_key(text: &str) -> Result<String, String> {
+    parse_key(text).or_else(|| parse_key(&fs::read_to_string(text).ok()?)).ok_or_else(|| {
+        "--release-key is neither a minisign public key nor a file with one".to_owned()
+    })
+}
+
+/// A verified file on this machine.
+#[derive(Clone)]
+pub(crate) struct Package {
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+    pub(crate) size: u64,
+    pub(crate) sha256: String,
+}
+
+impl Package {
+    pub(crate) fn of(name: &str, path: PathBuf) -> Result<Self, Error> {
+        let mut hash = Sha256::new();
+        let size = io::copy(&mut File::open(&path)?, &mut hash)?;
+        Ok(Self {
+            name: name.to_owned(),
+            path,
+            size,
+            sha256: data_encoding::HEXLOWER.encode(&hash.finalize()),
+        })
+    }
+}
+
+pub(crate) enum Source {
+    Directory(PathBuf),
+    Https(String, TempDir),
+}
+
+impl Source {
+    pub(crate) fn open(source: &str) -> Result<(Self, SignedManifest), Error> {
+        let source = match source.split_once("://") {
+            None => Self::Directory(source.into()),
+            Some(("https", _)) => {
+                Self::Https(source.to_owned(), TempDir::with_prefix("starling-release-")?)
+            }
+            Some(_) => return Err("its address must start with https://".into()),
+        };
+        let signed = SignedManifest {
+            manifest: source.text("manifest.json")?,
+            signature: source.text("manifest.json.minisig")?,
+        };
+        Ok((source, signed))
+    }
+
+    pub(crate) fn package(&self, file: &ReleaseFile) -> Result<Package, Error> {
+        let package = Package::of(&file.name, self.fetch(&file.name, file.size)?)?;
+        if package.sha256 == file.sha256 {
+            Ok(package)
+        } else {
+            Err("it differs from the signed manifest".into())
+        }
+    }
+
+    /// Returns the file's path on this machine. A download ends after `limit` bytes.
+    fn fetch(&self, name: &str, limit: u64) -> Result<PathBuf, Error> {
+        let (url, path) = match self {
+            Self::Directory(directory) => return Ok(directory.join(name)),
+            Self::Https(url, downloads) => {
+                (format!("{}/{name}", url.trim_end_matches('/')), downloads.path().join(name))
+            }
+        };
+        let request = crate::fetcher::http_client(None).get(url).config().https_only(true);
+        let request = request.timeout_connect(ANSWER_WITHIN).timeout_global(DOWNLOAD_WITHIN);
+        let body = request.build().call()?.into_body().into_reader();
+        io::copy(&mut body.take(limit), &mut File::create(&path)?)?;
+        Ok(path)
+    }
+
+    fn text(&self, name: &str) -> Result<String, Error> {
+        let read = || {
+            Ok(io::read_to_string(
+                File::open(self.fetch(name, Manifest::BYTES_MAX)?)?.take(Manifest::BYTES_MAX),
+            )?)
+        };
+        read().map_err(|error: Error| format!("{name}: {error}").into())
+    }
+}
