@@ -53,7 +53,7 @@ struct ProjectArgs {
     /// Enable the services of a profile
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
-    /// The namespace of the project [default: default]
+    /// The namespace of the project [default: that of the context's token, or default]
     #[arg(long, value_name = "NAME", value_parser = starling_api::job::namespace)]
     namespace: Option<String>,
 }

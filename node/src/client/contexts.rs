@@ -168,6 +168,19 @@ pub(crate) fn remove(name: &str) -> Result<(), Complaint> {
     fs::remove_file(directory.join(relative(name))).map_err(not_saved)
 }
 
+/// Makes later commands try this endpoint first.
+pub(super) fn prefer(url: &String) -> Result<(), Complaint> {
+    for (name, mut context) in all()? {
+        if let Context::Endpoints { endpoints, .. } = &mut context
+            && endpoints.urls.contains(url)
+        {
+            endpoints.urls.sort_by_key(|other| other != url);
+            context.save(&path_of(&name)?)?;
+        }
+    }
+    Ok(())
+}
+
 /// Where a member takes operators unless it has `--operator-listen`: one port above its own.
 fn operator_addresses(node: &NodeView) -> Vec<SocketAddr> {
     let parse = |address: &String| {

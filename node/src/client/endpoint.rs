@@ -63,7 +63,12 @@ impl Endpoints {
                 false => Endpoint::Https(Https::new(url, self)?),
             };
             failure = Some(match (endpoint.open_checked(cluster).await, failure) {
-                (Ok(stream), _) => return Ok((endpoint, stream)),
+                (Ok(stream), failure) => {
+                    if failure.is_some() {
+                        let _only_slower = super::contexts::prefer(url);
+                    }
+                    return Ok((endpoint, stream));
+                }
                 (Err(next), Some(first)) => {
                     first.because(format!("{url}: {}", next.why.join("; ")))
                 }
@@ -185,6 +190,7 @@ impl Https {
             rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
             rustix::net::sockopt::set_tcp_keepidle(&stream, CONNECT_FOR)?;
             rustix::net::sockopt::set_tcp_keepintvl(&stream, CONNECT_FOR)?;
+            rustix::net::sockopt::set_tcp_keepcnt(&stream, 3)?;
             TlsConnector::from(self.tls.clone()).connect(name, stream).await
         };
         match connect.await {

@@ -21,7 +21,7 @@ const DEFAULTS: [&str; 7] = [
     "-oServerAliveInterval=5",
     "-oServerAliveCountMax=3",
     "-oControlMaster=auto",
-    "-oControlPersist=120",
+    "-oControlPersist=60",
     "-oRemoteCommand=none",
     "-T",
 ];
@@ -64,7 +64,12 @@ pub(crate) struct Ssh {
 
 /// A command line that runs the script in `sh`, whatever the login shell or sudo's path is.
 pub(crate) fn in_shell(script: &str) -> String {
-    shell_words::join(["sh", "-c", &format!("PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; {script}")])
+    // csh and fish read some of these even inside quotes.
+    let escape = |c: char| {
+        if "\n!'\"\\$`%".contains(c) { format!("\\{:03o}", u32::from(c)) } else { c.into() }
+    };
+    let script = String::from_iter(script.chars().map(escape));
+    format!("sh -c 'PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; eval \"$(printf \"{script}\")\"'")
 }
 
 impl Ssh {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::net::SocketAddrUnix;
 use starling_api::remote::RELAY_PREFIX;
-use starling_api::types::Complaint;
+use starling_api::types::{Complaint, Failure};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixSocket;
 
@@ -43,12 +43,16 @@ pub(crate) async fn relay(path: &Path) -> Result<u8, Failed> {
 /// Opens one connection. A user who cannot open the agent's socket tries sudo without a password.
 pub(super) async fn open(ssh: &Ssh) -> Result<Box<dyn Duplex>, Complaint> {
     let socket = ssh.address.socket.iter().flat_map(|path| ["--socket", path]);
-    let dial =
-        shell_words::join(["starling", "--context=local", "dial-stdio"].into_iter().chain(socket));
+    let dial = shell_words::join(
+        ["starling", "--context=local", "--json", "dial-stdio"].into_iter().chain(socket),
+    );
     let script = format!(
         "{dial} || {{ [ $? = {UNREACHABLE} ] && [ $(id -u) != 0 ] && sudo -n {}; }}",
         in_shell(&dial)
     );
+    // sshd drops connections when ten are logging in at once.
+    static OPENING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(4);
+    let _turn = OPENING.acquire().await;
     let mut child = ssh.spawn(&in_shell(&script))?;
     if let Some((stdout, stdin)) = child.stdout.take().zip(child.stdin.take()) {
         let (mut reader, mut preamble) =
@@ -65,5 +69,11 @@ pub(super) async fn open(ssh: &Ssh) -> Result<Box<dyn Duplex>, Complaint> {
         .hint("it must run a release that has `dial-stdio`, and the user needs the group `starling` or sudo without a password");
     let output = child.wait_with_output().await.map_err(|error| failed.clone().because(error))?;
     ssh.check(&output)?;
-    Err(failed.because(last_errors(&output)))
+    let last = output.stderr.trim_ascii().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    Err(match serde_json::from_slice(last) {
+        Ok(Failure { error }) if error.code == "unreachable" => {
+            failed.because(error.why.join("; ")).hint("run `starling up` there")
+        }
+        _ => failed.because(last_errors(&output)),
+    })
 }

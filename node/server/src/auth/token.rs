@@ -73,7 +73,7 @@ pub(crate) async fn authenticate(
     let Some(principal) = principal else {
         let complaint = Complaint::new("unauthenticated", "this request needs a valid token")
             .because(if token.is_some() { "the token is unknown, revoked or expired" } else { "it has none" })
-            .hint("create one with `starling token create`; send it as Bearer or as the Basic password");
+            .hint("create one with `starling token create`; send it as Bearer or as the Basic password, or save it with `starling context add`");
         drop(crate::body::Unread::new(request.into_body()));
         // A Basic challenge would make browsers cover the dashboard with their own dialog.
         let challenge = if gate.has_pages { "Bearer" } else { "Basic realm=\"starling\"" };

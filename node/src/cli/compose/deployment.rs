@@ -98,7 +98,15 @@ impl Deployment {
     }
 
     async fn named(args: &ProjectArgs, name: &str, client: &mut Client) -> Result<Self, Failed> {
-        let namespace = args.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
+        let mut namespace = args.namespace.clone();
+        if namespace.is_none() && matches!(client.door(), crate::client::door::Door::Endpoints(_)) {
+            namespace = client
+                .get("/v1/whoami")
+                .await?
+                .parse::<starling_api::access::Identity>()?
+                .namespace;
+        }
+        let namespace = namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
         let route = format!("/v1/projects/{}", segment(&format!("{namespace}/{name}")));
         let view = match client.get(&route).await {
             Err(failed) if failed.code() == Some("no_such_route") => {

@@ -36,8 +36,10 @@ pub(in crate::cli) async fn ensure(
     // What is never pulled is found out by the submission itself.
     for image in images.filter(|image| image.id.is_none() && image.pull != Pull::Never) {
         match one(image, client, out).await {
-            // An agent of an older version pulls as the job is submitted.
-            Err(failed) if failed.code() == Some("no_such_route") => return Ok(()),
+            // The submission pulls for an older agent, and for a token that is limited to a namespace.
+            Err(failed) if matches!(failed.code(), Some("no_such_route" | "forbidden")) => {
+                return Ok(());
+            }
             done => done?,
         }
     }

@@ -8,6 +8,7 @@ use clap::Args;
 use starling_api::types::{Complaint, Status};
 
 use crate::cli::errors::Failed;
+use crate::cli::output::Output;
 use crate::client::door::Door;
 use crate::client::endpoint::Endpoints;
 use crate::client::login::Context;
@@ -53,7 +54,7 @@ fn read(path: &Path) -> Result<String, Complaint> {
 }
 
 /// Returns the context's name.
-pub(super) async fn run(args: AddArgs) -> Result<String, Failed> {
+pub(super) async fn run(args: AddArgs, out: Output) -> Result<String, Failed> {
     let AddArgs { name, urls, token_file, ca, ssh } = args;
     let uses_https = urls.iter().any(|url| !url.starts_with("ssh://"));
     if !uses_https && (token_file.is_some() || ca.is_some()) {
@@ -73,18 +74,29 @@ pub(super) async fn run(args: AddArgs) -> Result<String, Failed> {
         .or_else(|| std::env::var("STARLING_TOKEN").ok());
     let token =
         token.map(|token| token.trim().to_owned()).filter(|token| uses_https && !token.is_empty());
-    let endpoints =
+    let mut endpoints =
         Endpoints { urls, ssh_flags: ssh.flags(), token, ca: ca.as_deref().map(read).transpose()? };
-    let mut clusters = Vec::new();
+    let (mut clusters, mut down) = (Vec::new(), Vec::new());
     for url in &endpoints.urls {
         let mut client = Client::new(Door::endpoints(
             Endpoints { urls: vec![url.clone()], ..endpoints.clone() },
             None,
         ));
-        client.connect().await?;
+        match client.connect().await {
+            Err(failed)
+                if failed.code() == Some("unreachable")
+                    && down.len() + 1 < endpoints.urls.len() =>
+            {
+                out.warn(&format!("warning: {url} does not answer"));
+                down.push(url.clone());
+                continue;
+            }
+            connected => connected?,
+        }
         clusters.push(client.get("/v1/status").await?.parse::<Status>()?.cluster);
     }
     clusters.dedup();
+    endpoints.urls.sort_by_key(|url| down.contains(url));
     let [cluster] = clusters[..] else {
         return Err(Complaint::new("other_cluster", "the addresses belong to different clusters")
             .hint("add one context for each cluster")

@@ -39,7 +39,9 @@ pub(crate) enum ContextCommand {
 
 pub(crate) fn run(command: ContextCommand, out: Output) -> Result<u8, Failed> {
     let (name, done) = match command {
-        ContextCommand::Add(args) => (crate::cli::block_on(super::add::run(args))?, "was saved"),
+        ContextCommand::Add(args) => {
+            (crate::cli::block_on(super::add::run(args, out))?, "was saved")
+        }
         ContextCommand::Ls => return list(out).map(|()| 0),
         ContextCommand::Use { name } => {
             contexts::choose(&name).map(|()| (name, "is the current context"))?

@@ -48,7 +48,7 @@ pub(crate) struct AddArgs {
     ignore_checks: bool,
     #[command(flatten)]
     ssh: SshArgs,
-    /// Flags for `starling join` on each new host
+    /// Flags for `starling join` on each host
     #[arg(last = true, value_name = "FLAG")]
     flags: Vec<String>,
 }
@@ -151,13 +151,20 @@ pub(crate) async fn run(
     for address in &args.hosts {
         let inspect = async {
             let mut host = Host::inspect(Ssh::new(address.clone(), &ssh_flags), out).await?;
+            if let Some(same) = hosts.iter().find(|other| host.is_same(other)) {
+                return Err(Complaint::new(
+                    "usage",
+                    format!("it is the same host as {}", same.address()),
+                )
+                .hint("name each host once"));
+            }
             cluster.iter().try_for_each(|cluster| cluster.admits(&host))?;
             host.choose_package(&mut release).map(|()| host)
         };
         hosts.extend(failures.record(address, inspect.await));
     }
     founding.iter().try_for_each(|founding| founding.check(&hosts))?;
-    let check = async |host: &Host, checks| match host.doctor(checks).await {
+    let check = async |host: &Host, checks| match host.doctor(checks, &args.flags).await {
         Err(error) if args.ignore_checks && error.code == checks.code() => {
             error
                 .why

@@ -116,6 +116,12 @@ async fn test(door: &Door, me: &NodeView, peer: &NodeView, port: Port) -> Option
     }
 }
 
+/// Asks again, because it may have lost power just before the test.
+async fn is_ready(door: &Door, peer: &NodeView) -> bool {
+    let answer = Client::new(door.clone()).get(&format!("/v1/nodes/{}", peer.id)).await;
+    answer.and_then(|answer| answer.parse::<NodeView>()).is_ok_and(|now| now.state == "ready")
+}
+
 pub(super) async fn findings(door: &Door) -> Result<Vec<Finding>, Failed> {
     let nodes =
         Client::new(door.clone()).get("/v1/nodes").await?.parse::<Listing<NodeView>>()?.items;
@@ -126,7 +132,7 @@ pub(super) async fn findings(door: &Door) -> Result<Vec<Finding>, Failed> {
         );
         if closed.is_empty() {
             closed.push(Finding::ok(NAME, format!("the ports of {} are open", peer.name)));
-        } else if closed.len() == PORTS.len() && peer.state != "ready" {
+        } else if closed.len() == PORTS.len() && !is_ready(door, peer).await {
             closed = vec![Finding::warn(
                 NAME,
                 format!("{} is unreachable", peer.name),

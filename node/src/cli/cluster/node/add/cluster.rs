@@ -79,7 +79,25 @@ impl Cluster {
         };
         let nodes = self.nodes().await?;
         if is_ready(host, &nodes) {
-            return Ok(Ok(()));
+            // `up` applies the flags that a running agent can take, and reports the others.
+            let flags = Vec::from_iter(flags.iter().filter(|flag| *flag != "--new").cloned());
+            return Ok(if flags.is_empty() {
+                Ok(())
+            } else {
+                host.starling::<Status>("up", &flags, "").await.map(drop)
+            });
+        }
+        if let Some(Status { removed: Some(removed), node, .. }) = &host.status {
+            if removed.whom.id == *node && !flags.iter().any(|flag| flag == "--new") {
+                return Ok(Err(Complaint::new(
+                    "removed",
+                    "the host was removed from this cluster",
+                )
+                .hint("end the command with `-- --new` to give it a new identity")));
+            }
+            if let Err(error) = host.starling::<serde_json::Value>("down", &[], "").await {
+                return Ok(Err(error));
+            }
         }
         host.note(&format!("joining cluster {}", self.id().short()));
         let mut flags = flags.to_vec();
@@ -89,6 +107,10 @@ impl Cluster {
             // Hosts that were set up from one disk image have the same hostname.
             let first = label_of(hostname);
             let is_other = |node: &&NodeView| node.state == "ready" || !host.is_member();
+            if nodes.iter().filter(is_other).any(|node| node.name == first && node.state != "ready")
+            {
+                host.note(&format!("if it replaces the unreachable {first}, run `starling node replace {first}` afterwards"));
+            }
             let mut names = [first.clone()]
                 .into_iter()
                 .chain((2..).map(|number| format!("{first:.56}-{number}")));

@@ -19,7 +19,7 @@ use crate::cli::release::Package;
 use crate::client::ssh::{Ssh, in_shell, last_errors};
 
 const INSTALLER: &str = include_str!("../../../../../packaging/install.sh");
-const STARLING: &str = "starling --context=local --json";
+const STARLING: &str = "echo; echo >&2; starling --context=local --json";
 
 const COMMAND_WITHIN: Duration = Duration::from_secs(600);
 const UPLOAD_WITHIN: Duration = Duration::from_secs(7200);
@@ -28,6 +28,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// Prints one fact on each line. A 64-bit kernel may run a 32-bit system.
 const INSPECT: &str = r#"fact() { name=$1; shift; printf '\n%s=%s\n' "$name" "$("$@" 2>/dev/null)"; }
 fact machine uname -sm; fact bits getconf LONG_BIT; fact hostname uname -n
+fact boot cat /proc/sys/kernel/random/boot_id; fact namespace readlink /proc/self/ns/net
 fact dpkg dpkg-query --show libc6; fact program command -v starling
 data=${STARLING_DATA:-/var/lib/starling}
 fact identity ls "$data/identity.key"; fact name grep -wm1 name "$data/settings.json"
@@ -102,9 +103,13 @@ impl Host {
         };
         host.note("connecting");
         host.become_root().await?;
-        host.facts =
-            String::from_utf8_lossy(&host.run(INSPECT, empty(), COMMAND_WITHIN).await?.stdout)
-                .into_owned();
+        let ran = host.run(INSPECT, empty(), COMMAND_WITHIN).await?;
+        if !ran.status.success() {
+            return Err(Complaint::new("bad_answer", "cannot inspect the host")
+                .because(last_errors(&ran))
+                .hint("check the user's login shell"));
+        }
+        host.facts = String::from_utf8_lossy(&ran.stdout).into_owned();
         host.status = document(host.fact("status").as_bytes());
         Ok(host)
     }
@@ -128,6 +133,13 @@ impl Host {
     /// `None` if its node has a name already.
     pub(super) fn hostname(&self) -> Option<&str> {
         (self.status.is_none() && self.fact("name").is_empty()).then(|| self.fact("hostname"))
+    }
+
+    /// Whether both addresses lead to one host.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        ["boot", "namespace"]
+            .iter()
+            .all(|name| !self.fact(name).is_empty() && self.fact(name) == other.fact(name))
     }
 
     /// Whether an agent has run here.
@@ -171,17 +183,21 @@ impl Host {
 
     async fn become_root(&mut self) -> Result<(), Complaint> {
         const NOT_FOUND: Option<i32> = Some(127);
+        let mut prompts = 0..3;
         loop {
             let ran = self.run("[ $(id -u) = 0 ]", empty(), COMMAND_WITHIN).await?;
             let refused = |why: String| {
                 Complaint::new("sudo_refused", "cannot become root").because(why)
-                .hint("log in as root, or allow this user to use sudo; a sudo password needs a terminal")
+                .hint("log in as root, or allow this user to use sudo without `requiretty`; a password is asked for only on a terminal")
             };
             self.sudo = match self.sudo {
                 _ if ran.status.success() => return Ok(()),
                 Sudo::Unneeded => Sudo::WithoutPassword,
-                Sudo::WithoutPassword
-                    if std::io::stdin().is_terminal() && ran.status.code() != NOT_FOUND =>
+                Sudo::WithoutPassword | Sudo::Password(_)
+                    if std::io::stdin().is_terminal()
+                        && ran.status.code() != NOT_FOUND
+                        && !last_errors(&ran).contains("tty")
+                        && prompts.next().is_some() =>
                 {
                     let typed = rpassword::prompt_password(format!(
                         "sudo password for {}: ",
@@ -267,11 +283,14 @@ impl Host {
         })?;
         // Such as that the agent will not start at boot.
         let notes = String::from_utf8_lossy(&ran.stderr);
-        notes.lines().filter(|line| !line.starts_with("next:")).for_each(|line| self.note(line));
+        notes
+            .lines()
+            .filter(|line| !line.starts_with("next:") && !line.is_empty())
+            .for_each(|line| self.note(line));
         Ok(answer)
     }
 
-    pub(super) async fn doctor(&self, checks: Checks) -> Result<(), Complaint> {
+    pub(super) async fn doctor(&self, checks: Checks, flags: &[String]) -> Result<(), Complaint> {
         let (command, doing, message) = match checks {
             Checks::Host => ("doctor", "checking the host", "the host failed `starling doctor`"),
             Checks::Ports => {
@@ -292,6 +311,12 @@ impl Host {
             let text = format!("{name}: {what}; fix: {}", fix.unwrap_or_default());
             match state {
                 State::Ok => {}
+                // It has checked the default ports, and the agent reports those that it cannot bind.
+                _ if checks == Checks::Host
+                    && name == "ports"
+                    && flags.iter().any(|flag| {
+                        flag.starts_with("--listen") || flag.starts_with("--operator-listen")
+                    }) => {}
                 State::Warn => self.note(&format!("warning: {text}")),
                 State::Fail => failed = failed.because(text),
             }

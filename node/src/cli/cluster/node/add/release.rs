@@ -33,7 +33,7 @@ pub(super) struct Release {
 fn bad_release(why: impl ToString) -> Complaint {
     Complaint::new("bad_release", "cannot use the release")
         .because(why)
-        .hint("check --release and --release-key, or get the release again")
+        .hint("check --release and --release-key, or get the release again; SSL_CERT_FILE names a private certificate authority")
 }
 
 impl Release {
