@@ -73,6 +73,7 @@ export interface ClusterNode {
   heard_ms: number | null;
   addresses: string[];
   version: string;
+  old_daemons?: string[];
   over?: string;
   round_trip_us?: number;
   details?: { conditions?: string[] };
@@ -426,4 +427,22 @@ export interface ClusterEvent {
   operation?: string;
   target?: string;
   [field: string]: unknown;
+}
+
+export interface Build {
+  version: string;
+  commit: string;
+}
+
+export interface Upgrade {
+  state: "none" | "running" | "failed" | "complete" | "finalized";
+  action: "install" | "undo" | "daemons" | null;
+  release: Build | null;
+  nodes: {
+    name: string;
+    build: Build;
+    reachable: boolean;
+    step: string | null;
+    note: string | null;
+  }[];
 }

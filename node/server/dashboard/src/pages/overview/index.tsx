@@ -13,6 +13,7 @@ import { Health } from "./health";
 import { InviteAction } from "./invite";
 import { Links } from "./links";
 import { NodeCard } from "./node-card";
+import { UpgradeProgress } from "./upgrade";
 
 /** With more tasks than this, the cards show only counts and the tasks are not fetched. */
 const TASKS_MAX = 300;
@@ -42,6 +43,7 @@ export function OverviewPage({ status }: { status: Resource<Status> }) {
     <>
       <PageHeader title="Overview">{isAdmin && <InviteAction />}</PageHeader>
       <Health status={status.data} />
+      <UpgradeProgress />
       <FloatingAddresses />
       <Paged<ClusterNode> path={["nodes"]}>
         {(nodes) => (

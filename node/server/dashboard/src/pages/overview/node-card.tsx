@@ -21,6 +21,9 @@ export function NodeBadges({ node }: { node: ClusterNode }) {
       {node.details?.conditions?.map((condition) => (
         <Badge key={condition} state={condition} tone="warn" />
       ))}
+      {node.old_daemons?.map((daemon) => (
+        <Badge key={daemon} state={`old ${daemon} daemon`} tone="warn" />
+      ))}
     </span>
   );
 }
