@@ -56,6 +56,10 @@ pub enum NotSubscribed {
 }
 
 impl Gateway {
+    pub fn is_offered(&self, offer: &(NodeId, u64)) -> bool {
+        self.offers.lock().contains_key(offer)
+    }
+
     /// Passes on a call of `bytes` bytes. False if the subscription has ended. It waits for the session,
     /// so that the decoded call stays within the memory budget of its request.
     pub async fn call(&self, principal: &Principal, call: SchedulerCall, bytes: usize) -> bool {

@@ -47,7 +47,12 @@ pub(super) async fn call(
             "The 'Mesos-Stream-Id' header must be that of the current subscription",
         ));
     }
-    let call = calls::scheduler_call(body, &gateway.framework, wall_now())?;
+    let call = calls::scheduler_call(
+        body,
+        &gateway.framework,
+        |offer| gateway.is_offered(offer),
+        wall_now(),
+    )?;
     match gateway.call(&principal, call, length).await {
         true => Ok(StatusCode::ACCEPTED.into_response()),
         false => Err(disconnected()),

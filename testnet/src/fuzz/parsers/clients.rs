@@ -241,7 +241,7 @@ pub(crate) fn mesos_call(encoding: Encoding, bytes: &[u8]) -> Result<Fate, Strin
     fate(
         as_executor
             | calls::envelope(&call).is_ok()
-            | calls::scheduler_call(call, &framework, WallTime(0)).is_ok(),
+            | calls::scheduler_call(call, &framework, |_| true, WallTime(0)).is_ok(),
     )
 }
 

@@ -79,16 +79,20 @@ pub fn envelope(call: &scheduler::Call) -> Result<Envelope<'_>, Bad> {
 pub fn scheduler_call(
     call: scheduler::Call,
     framework: &Subscribed,
+    is_offered: impl Fn(&(NodeId, u64)) -> bool,
     now: WallTime,
 ) -> Result<SchedulerCall, Bad> {
     let node = |agent: Option<Id>| agent?.value.parse::<NodeId>().ok();
     let (agent, call) = match call.r#type() {
-        CallType::Accept => return accept(require("accept", call.accept)?, framework, now),
+        CallType::Accept => {
+            return accept(require("accept", call.accept)?, framework, is_offered, now);
+        }
         CallType::Decline => {
             let scheduler::Decline { offer_ids, filters } = require("decline", call.decline)?;
             return accept(
                 scheduler::Accept { offer_ids, filters, operations: Vec::new() },
                 framework,
+                is_offered,
                 now,
             );
         }
@@ -162,6 +166,7 @@ fn tasks_of(step: &scheduler::Operation) -> &[TaskInfo] {
 fn accept(
     call: scheduler::Accept,
     framework: &Subscribed,
+    is_offered: impl Fn(&(NodeId, u64)) -> bool,
     now: WallTime,
 ) -> Result<SchedulerCall, Bad> {
     check_count("offer_ids", call.offer_ids.len())?;
@@ -177,7 +182,8 @@ fn accept(
         return Ok(SchedulerCall::Decline { offers, refuse_ms, dropped: Vec::new() });
     }
     let node = offers.first().map(|(node, _)| *node);
-    let (operations, rejected) = operations(&call.operations, Target(framework, node), now)?;
+    let (operations, rejected) =
+        operations(&call.operations, Target(framework, node), offers.iter().all(is_offered), now)?;
     if node.is_none()
         || offers.iter().filter(|(of, _)| Some(*of) == node).count() < call.offer_ids.len()
     {
@@ -197,6 +203,7 @@ fn accept(
 fn operations(
     steps: &[scheduler::Operation],
     target: Target<'_>,
+    is_offered: bool,
     now: WallTime,
 ) -> Result<(Vec<Operation>, Vec<Status>), Bad> {
     let (mut operations, mut rejected, mut copied_bytes) = (Vec::new(), Vec::new(), 0);
@@ -216,6 +223,13 @@ fn operations(
             ));
         }
         match operation {
+            // A repeated call must not hold its jobs in memory beside those of the first.
+            Ok(Operation::Launch { .. }) if !is_offered => {
+                rejected.extend(infos.iter().map(|info| {
+                    Status::new(info.task_id.value.clone(), TaskState::Dropped, now)
+                        .because(Reason::InvalidOffers, "Task launched with invalid offers")
+                }))
+            }
             Ok(operation) => operations.push(operation),
             Err(Bad::Invalid(why)) => rejected.extend(infos.iter().map(|info| {
                 Status::new(info.task_id.value.clone(), TaskState::Error, now).because(reason, &why)
