@@ -178,7 +178,11 @@ pub async fn run(mut options: Options, frontend: Frontend) -> Result<Option<Rest
         };
         match ended? {
             steps::Ended::Down => return Ok(None),
-            steps::Ended::Restart(restart) => return Ok(Some(*restart)),
+            steps::Ended::Restart(restart) => {
+                return Ok(futures::FutureExt::now_or_never(terminate.recv())
+                    .is_none()
+                    .then_some(*restart));
+            }
             steps::Ended::Anew => {}
         }
         (options.purpose, options.anew) = (Purpose::Resume, false);

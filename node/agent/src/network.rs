@@ -86,11 +86,13 @@ impl NetworkManager {
 
     /// Whether the daemon, if one is needed, runs and reaches a node that it should.
     pub(crate) fn works(&self) -> bool {
-        locked(&self.hub.seen).status.as_ref().is_none_or(|status| {
-            status.as_ref().is_ok_and(|status| {
-                status.links.is_empty() || status.links.iter().any(|link| link.via.is_some())
+        let seen = locked(&self.hub.seen);
+        seen.is_known
+            && seen.status.as_ref().is_none_or(|status| {
+                status.as_ref().is_ok_and(|status| {
+                    status.links.is_empty() || status.links.iter().any(|link| link.via.is_some())
+                })
             })
-        })
     }
 
     /// What is wrong with this host's part of the network.
@@ -147,6 +149,7 @@ struct Updater {
 /// The result of the last update.
 #[derive(Clone, Debug, Default)]
 struct Seen {
+    is_known: bool,
     /// `None` while the daemon is not needed.
     status: Option<Result<Status, String>>,
     /// Set while this host's processes can reach the cluster network.
@@ -348,7 +351,7 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         let new = faults.iter().filter_map(Condition::warning).filter(is_new);
         new.for_each(|warning| tracing::warn!("{warning}"));
         (seen.status, seen.name_server, seen.has_services) = (status, name_server, has_services);
-        seen.faults = faults;
+        (seen.faults, seen.is_known) = (faults, true);
     }
     (updater.finished, updater.cache) = (number, Some(cache));
     Ok(())

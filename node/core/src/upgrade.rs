@@ -4,7 +4,7 @@
 //! member sees an [obstacle](Order::obstacle). Views may be stale, but each member knows its own step
 //! and each primary its own volumes.
 //!
-//! Invariant: no restart costs a volume its majority or its last in-sync copy.
+//! Invariant: unless the upgrade is forced, no restart costs a volume its majority or its last in-sync copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::spec::reference;
-use gossip_core::upgrade::{Progress, Step};
+use gossip_core::upgrade::{Progress, Step, Upgrade};
 
 use crate::Core;
 
@@ -29,6 +29,7 @@ pub struct Order {
     pub members: BTreeMap<NodeId, Member>,
     /// The newest report of each replicated volume, by its name.
     pub volumes: BTreeMap<String, MirrorCopy>,
+    pub is_forced: bool,
 }
 
 pub fn progress(card: &NodeCard, attempt: u32) -> Option<&Progress> {
@@ -36,7 +37,7 @@ pub fn progress(card: &NodeCard, attempt: u32) -> Option<&Progress> {
 }
 
 impl Order {
-    pub fn of(core: &Core, attempt: u32) -> Self {
+    pub fn of(core: &Core, &Upgrade { attempt, is_forced, .. }: &Upgrade) -> Self {
         let member = |(node, card): (&NodeId, &NodeCard)| {
             let unreported = if card.software.is_some() { Step::Fetching } else { Step::Done };
             (
@@ -63,6 +64,7 @@ impl Order {
         Self {
             members: core.state().nodes().map(member).collect(),
             volumes: core.state().mirrors().filter_map(volume).collect(),
+            is_forced,
         }
     }
 
@@ -104,7 +106,7 @@ impl Order {
     }
 
     fn risk(&self, volume: &MirrorCopy, node: &NodeId) -> Option<&'static str> {
-        volume.holders.get(node).or(volume.voters.get(node))?;
+        volume.holders.get(node).or(volume.voters.get(node)).filter(|_| !self.is_forced)?;
         let remains = |other: &&NodeId| {
             *other != node && volume.connected.contains(other) && self.is_reachable(other)
         };
@@ -136,3 +138,6 @@ impl Order {
             .map(|(node, _)| *node)
     }
 }
+
+#[cfg(test)]
+mod simulation;

@@ -47,6 +47,9 @@ pub(crate) struct UpgradeArgs {
     /// How long each new agent must work before the next node follows, from 5s to 1h [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = times::parse, requires = "action")]
     trial: Option<Duration>,
+    /// Restart nodes even where that interrupts a degraded replicated volume
+    #[arg(long, requires = "action")]
+    force: bool,
     /// Only show the preview
     #[arg(long, requires = "action")]
     dry_run: bool,
@@ -90,6 +93,7 @@ pub(crate) async fn run(args: UpgradeArgs, client: &mut Client, out: Output) -> 
         release,
         trial_s: args.trial.map(times::seconds_up),
         dry_run: true,
+        force: args.force,
     };
     let answer = client.post(PATH, &request, Patience::Unlimited).await?;
     let preview: UpgradePreview = answer.parse()?;
@@ -188,9 +192,27 @@ async fn follow(attempt: u32, client: &mut Client, out: Output) -> Result<Answer
         }
         let lines = Vec::from_iter(view.nodes.iter().map(line));
         lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| out.note(line));
-        (answered, shown) = (Instant::now(), lines);
+        shown = lines;
+        match view
+            .nodes
+            .iter()
+            .find(|node| !node.reachable && matches!(node.step, Some(Step::Trial | Step::Handover)))
+        {
+            None => answered = Instant::now(),
+            Some(node) if answered.elapsed() > UNREACHABLE_MAX => {
+                return Err(Complaint::new(
+                    "timeout",
+                    "a node was lost while it was being upgraded",
+                )
+                .because(line(node))
+                .hint("repeat the command to go on without it")
+                .into());
+            }
+            Some(_) => {}
+        }
         if view.nodes.iter().all(|node| {
-            node.step >= Some(Step::Done) || (!node.reachable && node.step < Some(Step::Trial))
+            node.step >= Some(Step::Done)
+                || (!node.reachable && !matches!(node.step, Some(Step::Trial | Step::Handover)))
         }) {
             return Ok(answer);
         }

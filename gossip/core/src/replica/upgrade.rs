@@ -43,7 +43,7 @@ pub struct SignedManifest {
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     Install,
-    /// The nodes that run the release return to their previous build.
+    /// The upgraded nodes return to their previous build.
     Undo,
     /// Only old daemons are replaced.
     Daemons,
@@ -57,6 +57,10 @@ pub struct Upgrade {
     pub release: Option<SignedManifest>,
     /// How long a new agent must work before it is confirmed.
     pub trial_s: u32,
+    /// Nodes restart even where that interrupts a replicated volume.
+    pub is_forced: bool,
+    /// The upgrade before it was complete, so an undo goes back no further than to that release.
+    pub follows_complete: bool,
     pub is_finalized: bool,
 }
 

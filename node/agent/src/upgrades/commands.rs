@@ -84,9 +84,13 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         }
         (_, None) => (Vec::new(), open),
     };
+    let follows_complete = state == UpgradeState::Complete
+        && release != current(core).and_then(|upgrade| upgrade.release);
     Ok((
         Upgrade {
             attempt: rand::random(),
+            is_forced: request.force,
+            follows_complete,
             action: request.action,
             release,
             trial_s,
@@ -98,16 +102,13 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
 
 fn notices(core: &Core, upgrade: &Upgrade) -> Vec<String> {
     let (order, release) =
-        (Order::of(core, upgrade.attempt), manifest(upgrade).map(|manifest| manifest.build));
+        (Order::of(core, upgrade), manifest(upgrade).map(|manifest| manifest.build));
     let pauses = order.volumes.iter().filter_map(|(name, volume)| {
 let card = core.state().node(&volume.primary?)?;
 let (has_release, is_old) = (release == Some(BuildId::of(card)), card.software.as_ref()?.old_daemons.contains(MIRROR_DAEMON));
 let pauses = match upgrade.action { Action::Install => is_old || !has_release, Action::Undo => is_old != has_release, Action::Daemons => is_old };
 pauses.then(|| format!("the tasks of volume {name} restart once, for the handover to a new mirror daemon on {}", card.name)) });
-    let live = core
-        .state()
-        .jobs()
-        .filter(|(job, _)| upgrade.action != Action::Daemons && !core.is_over(job));
+    let live = core.state().unfinished_jobs().filter(|_| upgrade.action != Action::Daemons);
     let leased = live
         .filter_map(|(job, _)| Some(core.state().spec_of(job)?.1))
         .filter(|spec| spec.on_loss == OnLoss::NeverTwice);
@@ -118,7 +119,17 @@ pauses.then(|| format!("the tasks of volume {name} restart once, for the handove
         )
     });
     let offline = order.members.values().filter(|member| !member.is_reachable).map(|member| format!("{} is unreachable and follows when it returns; nodes that share a replicated volume with it may wait for it", member.name));
-    pauses.chain(leased).chain(offline).collect()
+    let strict = core
+        .state()
+        .mirrors()
+        .filter(|mirror| mirror.replication.min_copies == mirror.replication.copies);
+    let strict = strict.map(|mirror| {
+        format!(
+            "volume {} needs all its copies, so writes wait briefly for each of their nodes",
+            mirror.name
+        )
+    });
+    pauses.chain(strict).chain(leased).chain(offline).collect()
 }
 
 impl Upgrades {
@@ -187,7 +198,7 @@ impl Upgrades {
             let upgrade =
                 current(core).ok_or_else(|| refused("there is no upgrade to finalize"))?;
             if view(core).state != UpgradeState::Finalized
-                && Order::of(core, upgrade.attempt).slowest() < Step::Confirmed
+                && Order::of(core, &upgrade).slowest() < Step::Done
             {
                 return Err(refused("some nodes are not upgraded; wait for them, or remove them"));
             }

@@ -29,9 +29,8 @@ use crate::volumes::mirrors::replacement::Daemon;
 const POLL: Duration = Duration::from_millis(500);
 const IDLE_POLL: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-const HANDOVER_WITHIN: Duration = Duration::from_secs(600);
-const PINNED: &str =
-    "a task without a restart policy is using a replicated volume; stop it, or let it end";
+
+const PINNED: &str = "a task without a restart policy is using a replicated volume; once it has ended, run `starling upgrade --daemons`";
 
 /// Why the calling member must not restart, as this node sees it.
 pub(super) async fn obstacle(
@@ -40,7 +39,7 @@ pub(super) async fn obstacle(
     Path(attempt): Path<u32>,
 ) -> Result<Json<Option<String>>, ServiceError> {
     let look = move |core: &Core, _| match current(core) {
-        Some(upgrade) if upgrade.attempt == attempt => Order::of(core, attempt).obstacle(&node),
+        Some(upgrade) if upgrade.attempt == attempt => Order::of(core, &upgrade).obstacle(&node),
         _ => Some("it follows another upgrade".to_owned()),
     };
     let busy = upgrades.is_busy.load(Ordering::SeqCst).then(|| "it is being upgraded".to_owned());
@@ -108,11 +107,7 @@ impl Driver {
                     Ok(None) => {}
                     Err(error) => {
                         self.node.is_busy.store(false, Ordering::SeqCst);
-                        let step = if self.target(upgrade).is_some() {
-                            Step::Fetching
-                        } else {
-                            Step::Done
-                        };
+                        let step = if self.is_done(upgrade) { Step::Done } else { Step::Fetching };
                         self.report(upgrade, step, Some(&error.to_string())).await;
                         sleep(RETRY_AFTER).await;
                         continue;
@@ -174,12 +169,14 @@ impl Driver {
             Action::Install => {
                 Some(release).filter(|release| release != own && !is_older(release, own))
             }
-            Action::Undo => self.record.previous.clone().filter(|_| release == *own),
+            Action::Undo => self.record.previous.clone(),
             Action::Daemons => None,
         };
-        target.filter(|_| {
-            self.record.attempt != Some(upgrade.attempt) || self.record.done_at.is_none()
-        })
+        target.filter(|_| !self.is_done(upgrade))
+    }
+
+    fn is_done(&self, upgrade: &Upgrade) -> bool {
+        self.record.attempt == Some(upgrade.attempt) && self.record.done_at.is_some()
     }
 
     async fn prune(&self, upgrade: Option<&Upgrade>) -> Result<(), Error> {
@@ -193,7 +190,7 @@ impl Driver {
 
     /// An error means that the step is to be repeated.
     async fn advance(&mut self, upgrade: &Upgrade) -> Result<Option<Restart>, Error> {
-        let attempt = Some(upgrade.attempt);
+        let (attempt, follows_complete) = (Some(upgrade.attempt), upgrade.follows_complete);
         if self.record.attempt != attempt {
             self.store(move |record| {
                 *record = Record {
@@ -201,6 +198,7 @@ impl Driver {
                     failure: None,
                     done_at: None,
                     is_finalized: false,
+                    previous: record.previous.clone().filter(|_| !follows_complete),
                     ..record.clone()
                 }
             })
@@ -223,7 +221,14 @@ impl Driver {
             (None, None) if self.record.done_at.is_none() => {
                 return self.replace_daemon(upgrade).await.map(|()| None);
             }
-            (None, None) => (Step::Done, None),
+            (None, None) if self.node.volumes.mirror_daemon() == Daemon::Pinned => {
+                (Step::Done, Some(PINNED.to_owned()))
+            }
+            (None, None) => {
+                let stays = upgrade.action == Action::Undo
+                    && manifest(upgrade).is_some_and(|undone| undone.build == self.node.build);
+                (Step::Done, stays.then(|| "it has no earlier binary to return to".to_owned()))
+            }
         };
         self.report(upgrade, step, note.as_deref()).await;
         Ok(None)
@@ -250,7 +255,12 @@ impl Driver {
         while !self.take_turn(upgrade, Step::Staged).await? {
             sleep(POLL).await;
         }
-        let working = self.node.health().await?.working;
+        let mut tolerated = self.node.health().await?.failing;
+        // A brief failure must not excuse the candidate.
+        if !tolerated.is_empty() {
+            sleep(RETRY_AFTER).await;
+            tolerated = &tolerated & &self.node.health().await?.failing;
+        }
         let interrupted = format!("the node or its agent stopped during the trial of {candidate}");
         self.store(|record| {
             (record.failure, record.held) = (Some(interrupted), record.held.or(Some(Formats::OWN)))
@@ -260,35 +270,25 @@ impl Driver {
         // Peers should have that card before the agent goes down.
         sleep(POLL).await;
         tracing::info!(%candidate, "restarting for a trial");
-        let trial = Trial {
-            candidate,
-            is_undo: upgrade.action == Action::Undo,
-            duration: Duration::from_secs(upgrade.trial_s.into()),
-            working,
-        };
+        let trial =
+            Trial { candidate, duration: Duration::from_secs(upgrade.trial_s.into()), tolerated };
         Ok(Some(Restart { confirmed: self.node.build.clone(), trial: Some(trial) }))
     }
 
     async fn replace_daemon(&mut self, upgrade: &Upgrade) -> Result<(), Error> {
         match self.node.volumes.mirror_daemon() {
-            Daemon::Unneeded | Daemon::Current => {
+            Daemon::Unneeded | Daemon::Current | Daemon::Pinned => {
                 self.store(|record| record.done_at = Some(wall_now())).await?;
-                self.report(upgrade, Step::Done, None).await;
             }
             Daemon::Unknown => {
                 self.report(upgrade, Step::Confirmed, Some("its mirror daemon does not answer"))
                     .await
             }
-            // Other nodes must not wait for that task.
-            Daemon::Pinned => self.report(upgrade, Step::Done, Some(PINNED)).await,
+
             Daemon::Old if self.take_turn(upgrade, Step::Confirmed).await? => {
                 self.report(upgrade, Step::Handover, None).await;
-                if timeout(HANDOVER_WITHIN, self.node.volumes.replace_mirror_daemon())
-                    .await
-                    .is_err()
-                {
-                    self.fail(upgrade, "its replicated volumes could not be unmounted".to_owned())
-                        .await?;
+                if let Err(why) = self.node.volumes.replace_mirror_daemon().await {
+                    self.fail(upgrade, why.to_string()).await?;
                 }
                 self.node.is_busy.store(false, Ordering::SeqCst);
             }
@@ -299,12 +299,12 @@ impl Driver {
 
     /// Leaves this node busy if it may restart something now. Otherwise it reports `step`.
     async fn take_turn(&mut self, upgrade: &Upgrade, step: Step) -> Result<bool, Gone> {
-        let attempt = upgrade.attempt;
+        let (attempt, own) = (upgrade.attempt, upgrade.clone());
         let peers = move |core: &Core, _| {
             let peers = core.state().nodes().filter(|(node, card)| {
                 **node != core.me() && !core.is_lost(node) && card.software.is_some()
             });
-            (Order::of(core, attempt).next() == Some(core.me()))
+            (Order::of(core, &own).next() == Some(core.me()))
                 .then(|| Vec::from_iter(peers.map(|(node, card)| (*node, card.name.clone()))))
         };
         let mut obstacle = None;

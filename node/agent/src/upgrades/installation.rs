@@ -101,7 +101,8 @@ impl Installation {
         self.update(|record| {
             record.installed = Some((program, own.clone()));
             if confirmed != *own {
-                (record.confirmed, record.previous, record.held) = (None, None, None);
+                (record.confirmed, record.previous, record.held, record.failure) =
+                    (None, None, None, None);
             }
             // The confirmed binary is damaged, so this node takes the upgrade again.
             if is_fallback {

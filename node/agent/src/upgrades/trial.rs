@@ -11,7 +11,6 @@ use starling_api::types::upgrade::UpgradeHealth;
 
 use super::Upgrades;
 use crate::error::Gone;
-use crate::volumes::mirrors::replacement::Daemon;
 
 /// The variable that tells an agent on trial its guard's process id.
 pub const GUARD_PID: &str = "STARLING_GUARD_PID";
@@ -28,10 +27,10 @@ pub struct Restart {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Trial {
     pub candidate: BuildId,
-    pub is_undo: bool,
+
     pub duration: Duration,
-    /// What must keep working.
-    pub working: BTreeSet<String>,
+    /// The checks that failed before.
+    pub tolerated: BTreeSet<String>,
 }
 
 fn guard() -> Option<Pid> {
@@ -61,12 +60,12 @@ impl Upgrades {
             ("tasks", self.starts_task().await),
             ("containers", self.agent.facts.runs_containers),
             ("network", self.network.works()),
-            ("mirror", self.volumes.mirror_daemon() != Daemon::Unknown),
+            ("mirror", self.volumes.mirror_daemon_works()),
         ];
         Ok(UpgradeHealth {
-            working: checks
+            failing: checks
                 .into_iter()
-                .filter(|(_, works)| *works)
+                .filter(|(_, works)| !works)
                 .map(|(name, _)| name.to_owned())
                 .collect(),
         })

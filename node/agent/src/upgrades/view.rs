@@ -43,7 +43,7 @@ pub(super) fn is_final(core: &Core, now: WallTime) -> bool {
     let Some(upgrade) = current(core) else { return false };
     let done =
         core.state().nodes().filter_map(|(_, card)| progress(card, upgrade.attempt)?.done_at);
-    match state(&upgrade, &Order::of(core, upgrade.attempt)) {
+    match state(&upgrade, &Order::of(core, &upgrade)) {
         UpgradeState::Complete => {
             core.clock_is_off().is_none()
                 && core.clock_disagreement().is_none()
@@ -57,7 +57,7 @@ pub(super) fn is_final(core: &Core, now: WallTime) -> bool {
 pub(super) fn view(core: &Core) -> UpgradeView {
     let upgrade = current(core);
     let attempt = upgrade.as_ref().map(|upgrade| upgrade.attempt);
-    let order = attempt.map(|attempt| Order::of(core, attempt));
+    let order = upgrade.as_ref().map(|upgrade| Order::of(core, upgrade));
     let node = |(node, card): (&NodeId, &NodeCard)| {
         let step = order.as_ref().and_then(|order| Some(order.members.get(node)?.step));
         let obstacle = || {
@@ -76,9 +76,16 @@ pub(super) fn view(core: &Core) -> UpgradeView {
                 .flat_map(|software| software.old_daemons.clone())
                 .collect(),
             step,
-            note: attempt
-                .and_then(|attempt| progress(card, attempt)?.note.clone())
-                .or_else(obstacle),
+            note: match step {
+                Some(step)
+                    if (Step::Fetching..Step::Done).contains(&step) && core.is_lost(node) =>
+                {
+                    Some("it must return, or be removed".to_owned())
+                }
+                _ => attempt
+                    .and_then(|attempt| progress(card, attempt)?.note.clone())
+                    .or_else(obstacle),
+            },
         }
     };
     let mut nodes = Vec::from_iter(core.state().nodes().map(node));
@@ -110,7 +117,7 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
                 Code::UpgradeStuck,
                 "cluster",
                 format!("{name} is waiting: {why}"),
-                "fix that, or run `starling upgrade --undo`",
+                "fix that, or run `starling upgrade --undo`; --force ignores degraded volumes",
             )),
             _ => {}
         }

@@ -20,6 +20,9 @@ pub struct UpgradeRequest {
     pub trial_s: Option<u64>,
     #[serde(default)]
     pub dry_run: bool,
+    /// Restart nodes even where that interrupts a degraded replicated volume.
+    #[serde(default)]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -68,8 +71,8 @@ pub struct NodeUpgrade {
     pub note: Option<String>,
 }
 
-/// What works on this node. The guard of a trial compares it with what worked before.
+/// The checks that fail on this node. A trial tolerates only those that failed before it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UpgradeHealth {
-    pub working: BTreeSet<String>,
+    pub failing: BTreeSet<String>,
 }

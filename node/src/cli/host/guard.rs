@@ -33,7 +33,7 @@ use crate::client::door::Door;
 
 const POLL: Duration = Duration::from_millis(250);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Peers wait twice as long for an agent that has gone down.
+/// Peers wait twice as long for an agent that has gone down. A longer trial allows a slower start.
 const UNHEALTHY_MAX: Duration = Duration::from_secs(30);
 /// How long an init system gets to start the agent again.
 const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
@@ -120,7 +120,8 @@ impl Invocation {
         let answer = timeout(ANSWER_WITHIN, client.get("/v1/upgrade/health")).await;
         let health: UpgradeHealth =
             answer.ok().and_then(|answer| answer.ok()?.parse().ok()).ok_or("did not answer")?;
-        let failed = Vec::from_iter(trial.working.difference(&health.working).map(String::as_str));
+        let failed =
+            Vec::from_iter(health.failing.difference(&trial.tolerated).map(String::as_str));
         if failed.is_empty() {
             Ok(())
         } else {
@@ -138,7 +139,8 @@ impl Invocation {
                 _ if parent_id() != self.pid => return Err("exited during its trial".to_owned()),
                 Ok(()) => healthy += began.elapsed(),
                 Err(why)
-                    if unhealthy + began.elapsed() >= UNHEALTHY_MAX.max(trial.duration / 2) =>
+                    if unhealthy + began.elapsed()
+                        >= (trial.duration / 2).clamp(UNHEALTHY_MAX, 4 * UNHEALTHY_MAX) =>
                 {
                     return Err(why);
                 }
@@ -177,8 +179,9 @@ pub(crate) async fn run() -> Result<u8, Failed> {
     let confirm = |()| {
         Installation::new(&invocation.data)
             .update(|record| {
+                let replaced = record.confirmed.replace(trial.candidate.clone());
                 record.previous =
-                    record.confirmed.replace(trial.candidate.clone()).filter(|_| !trial.is_undo);
+                    record.previous.take().or(replaced).filter(|oldest| *oldest != trial.candidate);
                 record.failure = None;
             })
             .map_err(|error| format!("could not be confirmed: {error}"))

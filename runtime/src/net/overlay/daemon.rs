@@ -111,9 +111,23 @@ fn enter_router(path: &Path, start: &Start) -> Result<(Sockets, Port), Failure> 
 async fn drain(proxy: Listeners, path: &Path) {
     let _ = rustix::thread::set_name(c"starling-drain");
     let _locked = File::open(path.join(LOG)).inspect(|log| _ = log.lock_shared());
-    proxy.close_idle().await;
-    while proxy.has_connections() && path.join(SOCKET).exists() {
-        tokio::time::sleep(PROBE_EVERY).await;
+    let drained = async {
+        proxy.close_idle().await;
+        while proxy.has_connections() {
+            tokio::time::sleep(PROBE_EVERY).await;
+        }
+    };
+    // A successor removes the socket for a moment.
+    let stopped = async {
+        let mut misses = 0;
+        while misses < 2 {
+            tokio::time::sleep(PROBE_EVERY / 2).await;
+            misses = if path.join(SOCKET).exists() { 0 } else { misses + 1 };
+        }
+    };
+    tokio::select! {
+        () = drained => {}
+        () = stopped => {}
     }
     sys::exit_now(0)
 }

@@ -168,6 +168,8 @@ impl Session {
                 }
                 daemon.stop();
             }
+            // This ends a draining proxy, whose namespace would keep the tunnel's port.
+            let _ = std::fs::remove_file(dir.join(SOCKET));
             start(None)
         };
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;

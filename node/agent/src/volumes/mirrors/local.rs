@@ -31,7 +31,7 @@ const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// How long a mount waits for in-sync replicas to connect, and a handover for the last writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that has not replied for this many milliseconds is disconnected.
-const SILENT_MS: u64 = 4000;
+pub(super) const SILENT_MS: u64 = 4000;
 
 /// What the cluster's state says of the volume.
 pub(super) struct Facts {

@@ -3,9 +3,17 @@
 //! A daemon is replaced once it serves no volume, so all of them are unmounted together. Moving them
 //! instead would pause a volume twice where two primaries are each other's replicas.
 
+use std::time::Duration;
+
+use starling_core::Core;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::volumes::VolumeManager;
+
+/// Beyond the grace periods of the tasks.
+const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
+const MOUNT_WITHIN: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Daemon {
@@ -46,10 +54,54 @@ impl VolumeManager {
         *self.mirrors.replacement.0.borrow()
     }
 
-    /// If this is cancelled, the old daemon serves its volumes again.
-    pub(crate) async fn replace_mirror_daemon(&self) {
+    /// Whether the daemon answers, has opened its volumes, and hears a peer of one of them.
+    pub(crate) fn mirror_daemon_works(&self) -> bool {
+        let (statuses, me) = (self.mirrors.status.borrow(), self.agent.facts.node);
+        let own = || {
+            statuses.values().filter(|status| {
+                status.record.as_ref().is_some_and(|record| record.holders.contains(&me))
+            })
+        };
+        self.mirror_daemon() != Daemon::Unknown
+            && statuses.values().all(|status| status.error.is_none())
+            && (own().count() == 0
+                || own()
+                    .flat_map(|status| status.silence.values())
+                    .any(|silence| *silence < super::local::SILENT_MS))
+    }
+
+    /// Returns once the volumes are mounted again. If it fails or is cancelled before they are all unmounted,
+    /// the old daemon goes on.
+    pub(crate) async fn replace_mirror_daemon(&self) -> Result<(), axum::BoxError> {
+        let mounted = Vec::from_iter(self.mirrors.mounted().map(|(id, _)| id));
+        let grace =
+            |core: &Core, _| core.allocations().values().map(|own| own.whole_grace_ms()).max();
+        let limit = UNMOUNT_WITHIN
+            + Duration::from_millis(self.agent.store.look(grace).await?.unwrap_or(0));
         let mut daemon = self.mirrors.replacement.0.subscribe();
-        _ = daemon.wait_for(|daemon| !matches!(daemon, Daemon::Old | Daemon::Unknown)).await;
-        self.mirrors.refresh().await;
+        _ = timeout(
+            limit,
+            daemon.wait_for(|daemon| !matches!(daemon, Daemon::Old | Daemon::Unknown)),
+        )
+        .await
+        .or(Err("its replicated volumes could not be unmounted"))?;
+        let are_served = move |core: &Core, _| {
+            mounted.iter().filter(|id| core.state().mirror(**id).is_some()).all(|id| {
+                let mut copies = core
+                    .state()
+                    .nodes()
+                    .filter_map(|(_, card)| card.volumes.get(&gossip_core::mirror::directory(*id)));
+                copies.any(|copy| copy.is_usable())
+            })
+        };
+        let served = async {
+            while !self.agent.store.look(are_served.clone()).await? {
+                self.mirrors.refresh().await;
+            }
+            Ok(())
+        };
+        timeout(MOUNT_WITHIN, served)
+            .await
+            .or(Err("its replicated volumes were not mounted again"))?
     }
 }
