@@ -10,6 +10,7 @@
 
 pub mod by_node;
 pub mod codec;
+pub mod compact;
 pub mod id;
 pub mod job;
 pub mod membership;

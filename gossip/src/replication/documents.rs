@@ -65,7 +65,8 @@ impl Chapters {
         self.kept.iter().find(|(other, _)| *other == number).map(|(_, resting)| resting)
     }
 
-    fn put(&mut self, number: u64, resting: Resting) {
+    fn put(&mut self, number: u64, mut resting: Resting) {
+        resting.bytes.shrink_to_fit();
         self.kept.retain(|(other, _)| *other != number);
         // As a rule there is one.
         self.kept.reserve_exact(1);

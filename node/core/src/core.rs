@@ -268,7 +268,7 @@ impl Core {
 
     fn conditions_changed(&mut self, now: Now, node: NodeId) {
         self.changed.add_node(self.cluster.state(), node);
-        let jobs = self.cluster.state().jobs().filter(|(_, intent)| intent.is_live());
+        let jobs = self.cluster.state().unfinished_jobs();
         // A node with a failed disk neither keeps its tasks nor places any job.
         let jobs: Vec<_> =
             jobs.map(|(job, _)| *job).filter(|job| self.cluster.state().wants_any(job)).collect();

@@ -19,6 +19,9 @@ pub struct Event {
     pub number: u64,
     /// By the teller's clock.
     pub at: WallTime,
+    /// How often the same has happened before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeats: Option<u64>,
     /// What.
     #[serde(flatten)]
     pub what: What,

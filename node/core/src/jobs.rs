@@ -19,11 +19,18 @@ pub(crate) struct Jobs {
     pub(crate) merges: rotation::Merges,
     /// When finished jobs were last collected.
     cleared: Moment,
+    /// The numbers of all and of unfinished jobs, when there was nothing to collect.
+    clean_at: Option<(usize, usize)>,
 }
 
 impl Jobs {
     pub(crate) fn new(now: Now) -> Self {
-        Self { asks: Asks::default(), merges: rotation::Merges::default(), cleared: now.moment }
+        Self {
+            asks: Asks::default(),
+            merges: rotation::Merges::default(),
+            cleared: now.moment,
+            clean_at: None,
+        }
     }
 
     pub(crate) fn deadline(&self) -> Option<Moment> {

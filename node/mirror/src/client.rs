@@ -14,8 +14,7 @@ use crate::{Config, Plan, Status, Store};
 
 /// The daemon may be waiting for its disk.
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
-/// A longer log is emptied when a daemon starts.
-const LOG_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const LOG: &str = "daemon.log";
 
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -89,11 +88,8 @@ impl Client {
 
     fn start(&self) -> io::Result<()> {
         self.store.create()?;
-        let log =
-            File::options().create(true).append(true).open(self.store.root().join("daemon.log"))?;
-        if log.metadata()?.len() > LOG_BYTES_MAX {
-            log.set_len(0)?;
-        }
+        let log = File::options().create(true).append(true).open(self.store.root().join(LOG))?;
+
         let mut command = Command::new("/proc/self/exe");
         command
             .arg0("starling")

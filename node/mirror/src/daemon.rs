@@ -58,8 +58,8 @@ fn run(directory: &Path) -> io::Result<()> {
     // Reclaim must not wait for the writes that this process carries out. Both need CAP_SYS_RESOURCE.
     let _not_permitted = rustix::process::configure_io_flusher_behavior(true);
     let _not_permitted = fs::write("/proc/self/oom_score_adj", "-1000");
-    log::init();
     let store = Store::new(directory);
+    log::init(store.root().join(crate::client::LOG));
     let root = File::open(store.root())?;
     // The previous daemon may still be exiting.
     (0..40)

@@ -287,7 +287,10 @@ impl Supervisor {
     fn get_ready(&mut self, pace: Pace) {
         self.pace = pace;
         self.group.renew();
-        if let Err(error) = self.prepare() {
+        // One that only enters a task, as for a health check, must not write to the disk.
+        if self.made > 0
+            && let Err(error) = self.prepare()
+        {
             // The order will meet it again, and can be told.
             complain!("starling supervisor: cannot prepare: {error}");
         }

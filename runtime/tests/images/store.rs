@@ -400,3 +400,21 @@ fn what_is_damaged_is_set_aside_and_the_rest_goes_on() {
         std::fs::write(&path, before).unwrap();
     }
 }
+
+#[test]
+fn only_an_unused_image_that_lost_its_last_name_is_collected_as_replaced() {
+    let (shelf, one) = (Shelf::new(), one());
+    let images = shelf.open();
+    let asked = |salt, names: &[&str]| load_as(&images, &[&one], names, Origin::Asked, salt).id;
+    let (replaced, used) = (asked("replaced", &["app"]), asked("used", &["app"]));
+    for (salt, names) in
+        [("tagged", &["app", "app:3"][..]), ("newest", &["app"]), ("nameless", &[])]
+    {
+        asked(salt, names);
+    }
+    drop(images);
+    let images = shelf.open();
+    let _held = images.hold(&used).unwrap();
+    assert_eq!(images.collect_replaced(Duration::from_secs(3_600)).unwrap().images, []);
+    assert_eq!(images.collect_replaced(Duration::ZERO).unwrap().images, [replaced]);
+}

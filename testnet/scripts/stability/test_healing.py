@@ -33,6 +33,7 @@ DEFAULTS = {
     "flap_delay_s": 30,
     "group_alerts": True,
     "compose_copies": 1,
+    "keep_replaced_images": False,
 }
 # Seconds. Without a delay, a replacement runs this long after its node is lost.
 TAKEOVER = 4

@@ -5,10 +5,11 @@
 //! wins; how many copies there are then is said in `conflict`.
 //! This type never hides a conflict: it keeps every value that was set.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::compact::{CompactMap, CompactSet};
 use crate::id::NodeId;
 use crate::job::slot::Generation;
 use crate::moment::WallTime;
@@ -18,15 +19,15 @@ use crate::moment::WallTime;
 pub struct JobIntent {
     /// The first generation that was asked for, and at least the last
     /// [`crate::job::slot::CHAPTER_GENERATIONS`].
-    pub generations: BTreeSet<Generation>,
+    pub generations: CompactSet<Generation>,
     /// Which node took each; of several that took the same, the least, for all to name the same.
     #[serde(default)]
-    pub authors: BTreeMap<Generation, NodeId>,
+    pub authors: CompactMap<Generation, NodeId>,
     /// Generations, each with an earlier one that its author had seen. One that is not named first
     /// here has seen all with lesser counters: so it is with a job's first, and with those of
     /// earlier versions of Starling.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub seen: BTreeSet<(Generation, Generation)>,
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub seen: CompactSet<(Generation, Generation)>,
     /// Somebody stopped it; final.
     pub stopped: bool,
     /// Somebody removed it from all lists; implies stopped.
@@ -66,9 +67,9 @@ pub enum Edit {
 impl JobIntent {
     /// Of a job of which no more is known than that it was removed.
     pub const REMOVED: Self = Self {
-        generations: BTreeSet::new(),
-        authors: BTreeMap::new(),
-        seen: BTreeSet::new(),
+        generations: CompactSet::new(),
+        authors: CompactMap::new(),
+        seen: CompactSet::new(),
         stopped: true,
         removed: true,
         submitted: WallTime(0),
@@ -104,9 +105,9 @@ impl JobIntent {
 
     /// Adds what another of the job's documents says.
     pub fn join(&mut self, other: &Self) {
-        self.generations.extend(&other.generations);
+        self.generations.extend(other.generations.iter().copied());
         other.authors.iter().for_each(|(generation, node)| self.took(*generation, *node));
-        self.seen.extend(&other.seen);
+        self.seen.extend(other.seen.iter().copied());
         self.stopped |= other.stopped;
         self.removed |= other.removed;
         let times = [self.submitted, other.submitted].into_iter().filter(|it| it.0 > 0);
@@ -125,13 +126,15 @@ impl JobIntent {
 
     /// `node` took a generation.
     pub fn took(&mut self, generation: Generation, node: NodeId) {
-        let taker = self.authors.entry(generation).or_insert(node);
-        *taker = node.min(*taker);
+        self.authors.insert(
+            generation,
+            self.authors.get(&generation).map_or(node, |taker| node.min(*taker)),
+        );
     }
 
     /// Whether the documents of both say the same: who took what is not in them.
     pub fn says(&self, other: &Self) -> bool {
-        let bare = |it: &Self| Self { authors: BTreeMap::new(), ..it.clone() };
+        let bare = |it: &Self| Self { authors: CompactMap::new(), ..it.clone() };
         bare(self) == bare(other)
     }
 

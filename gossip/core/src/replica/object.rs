@@ -14,6 +14,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, blob};
+use crate::compact::CompactMap;
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::slot::{COUNTER_MAX, Generation};
 use crate::job::spec::reference;
@@ -245,8 +246,8 @@ pub(crate) fn is_superseded(history: &JobIntent, version: &Generation) -> bool {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object {
     history: JobIntent,
-    bodies: BTreeMap<Generation, Arc<Body>>,
-    keys: BTreeMap<Generation, Keyring>,
+    bodies: CompactMap<Generation, Arc<Body>>,
+    keys: CompactMap<Generation, Keyring>,
 }
 
 /// The union of the [`ObjectKeys`] of one version.
@@ -260,13 +261,14 @@ pub struct Keyring {
 impl Object {
     pub(crate) fn apply(&mut self, update: ObjectUpdate) {
         match update {
-            ObjectUpdate::Body(version, body) => _ = self.bodies.insert(version, body),
+            ObjectUpdate::Body(version, body) => self.bodies.insert(version, body),
             ObjectUpdate::Keys(keys) => {
-                let keyring = self.keys.entry(keys.version).or_default();
+                let mut keyring = self.keys.get(&keys.version).cloned().unwrap_or_default();
                 keyring.removals.extend(keys.removals);
                 for (node, key) in keys.sealed {
                     keyring.sealed.entry(node).or_default().insert(key);
                 }
+                self.keys.insert(keys.version, keyring);
             }
             ObjectUpdate::History(history) => self.history = history,
         }
@@ -292,7 +294,7 @@ impl Object {
 
     /// Whether a newer body has arrived ahead of the change that makes it a version.
     pub fn is_incomplete(&self) -> bool {
-        self.bodies.keys().any(|version| version.counter >= self.next_counter())
+        self.bodies.iter().any(|(version, _)| version.counter >= self.next_counter())
     }
 
     /// The counter of the next version.

@@ -24,6 +24,8 @@ pub struct ClusterSettings {
     pub group_alerts: bool,
     /// The number of copies for new Compose projects.
     pub compose_copies: u8,
+    /// Whether an unused image stays after another has taken its last name.
+    pub keep_replaced_images: bool,
 }
 
 impl Default for ClusterSettings {
@@ -34,6 +36,7 @@ impl Default for ClusterSettings {
             flap_delay_s: 30,
             group_alerts: true,
             compose_copies: 1,
+            keep_replaced_images: false,
         }
     }
 }

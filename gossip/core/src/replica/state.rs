@@ -8,6 +8,7 @@
 mod hash;
 mod lineage;
 mod objects;
+mod progress;
 mod rounds;
 mod settling;
 
@@ -49,6 +50,7 @@ pub struct State {
     /// Services with a copy on each node, with as many as there are.
     global: BTreeMap<JobId, JobSpec>,
     index: Index,
+    progress: progress::Progress,
     /// Those that are quotas.
     quotas: BTreeSet<JobId>,
     /// Services that are wanted.
@@ -158,7 +160,10 @@ impl State {
         let runs = |intent: &JobIntent| Some(intent.generation()?.spec);
         let before = self.jobs.get(&job);
         self.index.runs(job, before.and_then(runs), runs(&intent));
-        let gone = before.into_iter().flat_map(|it| it.generations.difference(&intent.generations));
+        let gone = before
+            .into_iter()
+            .flat_map(|it| &it.generations)
+            .filter(|old| !intent.generations.contains(old));
         let mut gone: BTreeSet<_> = gone.map(|generation| generation.spec).collect();
         self.jobs.insert(job, intent);
         if !gone.is_empty() {
@@ -183,6 +188,8 @@ impl State {
             self.apart.remove(job);
         }
         self.count_nodes_for(job);
+        self.progress.forget(job);
+        self.note_progress(job);
         let is_live = self.jobs.get(job).is_some_and(JobIntent::is_live);
         let spec = self.spec_of(job).map(|(_, spec)| spec);
         let is_quota = spec.is_some_and(|it| it.quota.is_some());
@@ -243,6 +250,7 @@ impl State {
             self.apart.remove(job);
             self.global.remove(job);
             self.rounds.remove(job);
+            self.progress.forget(job);
             self.quotas.remove(job);
             self.services.remove(job);
             self.joining.remove(job);
@@ -339,12 +347,13 @@ impl State {
         }
         if !self.buried.contains(&job) {
             self.outcomes.entry(slot).or_default().insert(outcome.rank(log.node), outcome);
+            self.note_progress(&job);
         }
         Touched::Job(job)
     }
 
     /// Every job anybody submitted, but for those that were removed a while ago.
-    pub fn jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+    pub fn jobs(&self) -> impl ExactSizeIterator<Item = (&JobId, &JobIntent)> {
         self.jobs.iter()
     }
 
@@ -402,6 +411,10 @@ impl State {
     /// Whether the job has concurrent changes.
     pub fn is_disputed(&self, job: &JobId) -> bool {
         self.apart.contains_key(job)
+    }
+
+    pub fn disputed_jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+        self.apart.keys().filter_map(|job| self.jobs.get_key_value(job))
     }
 
     /// Whether what is written as a job is a quota.
@@ -554,7 +567,8 @@ impl State {
 
     /// The same without the first so many of each group, one after the other.
     pub fn wanted_after(&self, job: &JobId, done: u32) -> impl Iterator<Item = SlotId> {
-        let is_live = self.job(job).is_some_and(JobIntent::is_live);
+        let settled = self.progress.settled(job);
+        let (is_live, done) = (settled.is_some(), done.max(settled.unwrap_or(0)));
         // Of a job with a schedule the runs are wanted, which are jobs of their own.
         let wanted = self.spec_of(job).filter(|(_, spec)| is_live && spec.schedule.is_none());
         let job = *job;

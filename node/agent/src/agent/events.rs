@@ -1,8 +1,9 @@
 //! The agent's feed of events. The recent ones survive a restart.
 
 mod file;
+mod history;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) struct Events(Arc<Mutex<EventLog>>);
 #[derive(Debug)]
 struct EventLog {
     next: u64,
-    past: VecDeque<Arc<Event>>,
+    past: history::History,
     counts: BTreeMap<&'static str, u64>,
     live: broadcast::Sender<Arc<Event>>,
     /// Until `persist` takes it.
@@ -78,13 +79,10 @@ impl Events {
     /// Tells everybody.
     pub(crate) fn tell(&self, what: What) {
         let mut log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let event = Arc::new(Event { number: log.next, at: wall_now(), what });
+        *log.counts.entry(kind(&what)).or_default() += 1;
+        let event = Event { number: log.next, at: wall_now(), repeats: None, what };
+        let Some(event) = log.past.add(event) else { return };
         log.next += 1;
-        *log.counts.entry(kind(&event.what)).or_default() += 1;
-        if log.past.len() >= EVENTS_KEPT {
-            log.past.pop_front();
-        }
-        log.past.push_back(Arc::clone(&event));
         // Nobody may be listening.
         let _ = log.live.send(event);
     }
@@ -92,7 +90,7 @@ impl Events {
     /// What is kept, and everything from now on without a gap between.
     pub(crate) fn follow(&self) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
         let log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (log.past.iter().cloned().collect(), log.live.subscribe())
+        (log.past.all(), log.live.subscribe())
     }
 
     /// How many events of each kind there were.

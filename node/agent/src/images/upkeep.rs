@@ -1,7 +1,6 @@
-//! Frees the disk of images that only came because a task needed them once.
+//! Frees the disk of images that only came because a task needed them once, and of replaced ones.
 //!
-//! Must never: remove what somebody loaded or pulled, or what a task runs from; the store
-//! itself knows both.
+//! Must never remove another image that somebody loaded or pulled, or one that has a user.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +20,9 @@ const UNUSED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long files stay that plain processes brought along and that no job refers to: each
 /// run sends them anew, so that they are only kept for the next few of a loop.
 const SHIPPED_UNUSED_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// Even on a disk that is short of space, so that a deployment in progress keeps its image.
+const REPLACED_KEPT_MIN: Duration = Duration::from_secs(600);
 
 /// How often old ones are looked for; age is counted in days.
 const OLD_EVERY: Duration = Duration::from_secs(3600);
@@ -54,8 +56,20 @@ pub(crate) async fn keep(manager: ImageManager) {
         old_at = Instant::now() + OLD_EVERY;
         let wanted = room.map_or(0, |(_, wanted)| wanted);
         let Ok(needed) = needed(&manager).await else { return };
+        let Ok(settings) =
+            manager.agent.store.look(|core, _| core.state().cluster_settings()).await
+        else {
+            return;
+        };
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
+            if !settings.keep_replaced_images {
+                tell(images.collect_replaced(if is_short {
+                    REPLACED_KEPT_MIN
+                } else {
+                    UNUSED_FOR
+                }));
+            }
             images.collect(UNUSED_FOR, wanted)
         };
         tell(change_store(&manager, collect).await);

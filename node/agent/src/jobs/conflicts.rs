@@ -41,8 +41,7 @@ impl JobManager {
 
 /// The jobs of which something has to be settled.
 fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
-    let live = core.state().jobs().filter(|(_, intent)| intent.is_live());
-    live.filter(|(_, intent)| intent.latest().count() > 1)
+    core.state().disputed_jobs().filter(|(_, intent)| intent.is_live())
 }
 
 fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {

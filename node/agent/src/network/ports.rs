@@ -63,7 +63,7 @@ impl<'a> PortTable<'a> {
             let uses = ports_on_all_nodes(&directory.settings, &entry.ingress, routes);
             rows.extend(uses.map(|(port, kind)| (port, kind, Owner::of(entry))));
         }
-        for (job, _) in state.jobs().filter(|(_, intent)| intent.is_live()) {
+        for (job, _) in state.unfinished_jobs() {
             let Some((_, spec)) = state.spec_of(job) else { continue };
             let owner = Owner::Job(&spec.namespace, &spec.name, false);
             let ports = plain_ports(spec).filter(|_| !core.is_over(job));

@@ -65,7 +65,7 @@ fn repair(reader: Reader<'_>, changes: &Changes) -> Commit {
     if !is_due {
         return commit;
     }
-    let ranked = state.jobs().filter_map(|(job, intent)| {
+    let ranked = state.relevant_jobs().filter_map(|(job, intent)| {
         let spec = service_of(reader, job)?;
         Some((
             (&spec.namespace, spec.project_service()),

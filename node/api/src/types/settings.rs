@@ -22,6 +22,8 @@ pub struct Settings {
     pub group_alerts: Option<bool>,
     /// The number of copies for new Compose projects, from 1 to 3.
     pub compose_copies: Option<u64>,
+    /// Whether an unused image stays after another has taken its last name.
+    pub keep_replaced_images: Option<bool>,
 }
 
 impl From<ClusterSettings> for Settings {
@@ -31,6 +33,7 @@ impl From<ClusterSettings> for Settings {
             isolation_delay_s: Some(stored.isolation_delay_s.into()),
             flap_delay_s: Some(stored.flap_delay_s.into()),
             group_alerts: Some(stored.group_alerts),
+            keep_replaced_images: Some(stored.keep_replaced_images),
             compose_copies: Some(stored.compose_copies.into()),
         }
     }
@@ -61,6 +64,7 @@ impl Settings {
             flap_delay_s: seconds("flap-delay", self.flap_delay_s, DELAY_S)?
                 .unwrap_or(old.flap_delay_s),
             group_alerts: self.group_alerts.unwrap_or(old.group_alerts),
+            keep_replaced_images: self.keep_replaced_images.unwrap_or(old.keep_replaced_images),
             compose_copies: self
                 .compose_copies
                 .map_or(Ok(old.compose_copies), crate::file::storage::check_copies)?,

@@ -185,7 +185,7 @@ fn begin_run(
 
 /// The runs of a job that were not removed, with when they were due.
 pub(crate) fn runs_of(cluster: &Cluster, job: &JobId) -> impl Iterator<Item = (WallTime, JobId)> {
-    let all = cluster.state().jobs().filter(|(_, intent)| !intent.removed);
+    let all = cluster.state().relevant_jobs();
     all.filter_map(move |(run, _)| {
         let of = cluster.state().spec_of(run)?.1.run_of.filter(|of| of.job == *job)?;
         Some((of.due, *run))

@@ -40,6 +40,10 @@ impl Jobs {
             return;
         }
         self.cleared = now.moment;
+        let counts = (cluster.state().jobs().len(), cluster.state().unfinished_jobs().count());
+        if self.clean_at == Some(counts) {
+            return;
+        }
         let over = cluster
             .state()
             .jobs()
@@ -53,6 +57,7 @@ impl Jobs {
             ((intent.submitted, *job), tasks + JOB_WEIGHT)
         });
         let (old, alive) = (beyond(KEPT, sized.collect()), cluster.alive());
+        self.clean_at = old.is_empty().then_some(counts);
         let is_mine = |job: &JobId| rendezvous::rank(job.as_bytes(), &cluster.me(), &alive) == 0;
         let mine = old.into_iter().map(|(_, job)| job).filter(is_mine).take(REMOVED_MAX);
         let edits: Vec<_> = mine.map(|job| Entry::Edit { job, edit: Edit::Remove }).collect();

@@ -312,7 +312,7 @@ fn keepers(cluster: &Cluster, ask: &Waiting) -> impl Iterator<Item = NodeId> {
 fn live_duplicate(cluster: &Cluster, spec: &JobSpec) -> Option<JobId> {
     spec.project_service()?;
     let state = cluster.state();
-    let mut live = state.jobs().filter(|(_, intent)| intent.is_live()).map(|(job, _)| *job);
+    let mut live = state.unfinished_jobs().map(|(job, _)| *job);
     live.find(|job| {
         state.spec_of(job).is_some_and(|(_, other)| spec.duplicates_service(other))
             && !job_status::is_over(cluster, job)

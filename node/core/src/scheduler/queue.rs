@@ -19,8 +19,13 @@ use gossip_core::moment::{Moment, WallTime};
 /// The first pause after a line was declined; it doubles.
 pub const RETRY_FIRST: Duration = Duration::from_millis(250);
 
-/// The longest pause; freed room cuts it short.
+/// The longest pause at first; freed room cuts it short.
 pub const RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// After so many refusals without any change, a line waits for one. It still asks at this interval,
+/// because no node announces that a host path or a port has become available.
+const REFUSALS_MAX: u32 = 40;
+const RETRY_UNCHANGED: Duration = Duration::from_secs(60);
 
 /// The pause after room was freed somewhere: gathers several such news.
 pub const RETRY_POKED: Duration = Duration::from_millis(5);
@@ -62,6 +67,7 @@ struct Line {
     may_ask: usize,
     next: Moment,
     pause: Option<Duration>,
+    refusals: u32,
     /// Room was freed while somebody asked: it may have been declined before.
     poked: bool,
     /// No freed room brings its turn before then.
@@ -77,6 +83,7 @@ impl Default for Line {
             may_ask: ASKING_MAX,
             next,
             pause: None,
+            refusals: 0,
             poked: false,
             not_before: next,
         }
@@ -106,7 +113,11 @@ impl Lines {
             return;
         }
         self.leave(&job);
-        self.lines.entry(what.clone()).or_default().waiting.insert((turn, job));
+        let line = self.lines.entry(what.clone()).or_default();
+        line.waiting.insert((turn, job));
+        if std::mem::take(&mut line.refusals) >= REFUSALS_MAX {
+            line.next = line.not_before;
+        }
         self.places.insert(job, (what, turn));
     }
 
@@ -167,7 +178,13 @@ impl Lines {
                 line.next = now + RETRY_POKED;
             }
             Told::Partly | Told::Declined => {
-                let pause = line.pause.map_or(RETRY_FIRST, |last| (last * 2).min(RETRY_MAX));
+                line.refusals = line
+                    .pause
+                    .filter(|_| told == Told::Declined)
+                    .map_or(0, |_| line.refusals.saturating_add(1));
+                let longest =
+                    if line.refusals < REFUSALS_MAX { RETRY_MAX } else { RETRY_UNCHANGED };
+                let pause = line.pause.map_or(RETRY_FIRST, |last| (last * 2).min(longest));
                 (line.pause, line.may_ask) = (Some(pause), 1);
                 line.next = now + pause + apart(job, pause);
             }

@@ -166,9 +166,8 @@ impl<'a> View<'a> {
     fn tasks_at_risk(self, node: NodeId, planned: &'a Planned) -> Vec<Task<'a>> {
         let (cluster, state, mut all) = (self.cluster, self.cluster.state(), Vec::new());
         let mut jobs = BTreeMap::new();
-        for (job, _) in state
-            .jobs()
-            .filter(|(job, intent)| intent.is_live() && !job_status::is_over(cluster, job))
+        for (job, _) in
+            state.unfinished_jobs().filter(|(job, _)| !job_status::is_over(cluster, job))
         {
             jobs.extend(state.spec_of(job).map(|(_, spec)| (*job, (spec, false))));
         }

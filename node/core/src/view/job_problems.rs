@@ -60,7 +60,7 @@ impl View<'_> {
         }
         let mut last_runs = BTreeMap::new();
         for (job, _) in
-            state.jobs().filter(|(job, intent)| intent.is_live() && !state.is_quota(job))
+            state.relevant_jobs().filter(|(job, intent)| intent.is_live() && !state.is_quota(job))
         {
             let Some((_, spec)) = state.spec_of(job) else { continue };
             match spec.kind {

@@ -123,7 +123,10 @@ impl Names {
             }
             _ => {}
         }
-        format!("{}  {}", timestamp(event.at), plain(&self.sentence(&event.what)))
+        let repeats = event
+            .repeats
+            .map_or(String::new(), |repeats| format!(" ({} times)", repeats.saturating_add(1)));
+        format!("{}  {}{repeats}", timestamp(event.at), plain(&self.sentence(&event.what)))
     }
 
     fn sentence(&self, what: &What) -> String {
@@ -219,7 +222,8 @@ mod tests {
         let (job, node) = (JobId::new([7; 16]), NodeId::new([1; 32]));
         let mut names = Names::default();
         let mut tell = |what| {
-            let event = Event { number: 1, at: gossip_core::moment::WallTime(0), what };
+            let event =
+                Event { repeats: None, number: 1, at: gossip_core::moment::WallTime(0), what };
             names.tell(&event)["1970-01-01T00:00:00.000Z  ".len()..].to_owned()
         };
         let awarded = What::Awarded { job, node, indices: vec![1, 2, 3, 7] };

@@ -43,6 +43,9 @@ pub(crate) struct ConfigureArgs {
     /// The default of `compose up --copies` for new projects; initially 1
     #[arg(long, value_name = "N")]
     compose_copies: Option<u64>,
+    /// Keep unused images whose last name another image has taken; initially false
+    #[arg(long, value_name = "BOOL")]
+    keep_replaced_images: Option<bool>,
 }
 
 pub(crate) async fn run(
@@ -57,6 +60,7 @@ pub(crate) async fn run(
             flap_delay_s: args.flap_delay.map(times::seconds_up),
             group_alerts: args.group_alerts,
             compose_copies: args.compose_copies,
+            keep_replaced_images: args.keep_replaced_images,
         };
         let answer = client.post(PATH, &change, Patience::Ordinary).await?;
         return report(&answer, out, |_| "changed the cluster's settings".to_owned());
@@ -74,8 +78,9 @@ pub(crate) async fn run(
         ("flap-delay", seconds(settings.flap_delay_s)),
         ("group-alerts", settings.group_alerts.map(|value| value.to_string())),
         ("compose-copies", settings.compose_copies.map(|value| value.to_string())),
+        ("keep-replaced-images", settings.keep_replaced_images.map(|value| value.to_string())),
     ] {
-        out.line(&format!("{name:<17}{}", value.unwrap_or_default()))?;
+        out.line(&format!("{name:<22}{}", value.unwrap_or_default()))?;
     }
     Ok(0)
 }

@@ -12,6 +12,7 @@ use starling_api::types::Complaint;
 
 const SYSTEM_DATA: &str = "/var/lib/starling";
 const SYSTEM_SOCKET: &str = "/run/starling/api.sock";
+pub(super) const LOG: &str = "agent.log";
 const SOCKET_NAME: &str = "api.sock";
 
 /// What the kernel holds of a socket's path, less its final NUL.
@@ -109,7 +110,7 @@ impl Places {
 
     /// Where a daemon writes what it has to say.
     pub(crate) fn log(&self) -> PathBuf {
-        self.data.join("agent.log")
+        self.data.join(LOG)
     }
 }
 

@@ -391,7 +391,7 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG")
         .unwrap_or_else(|_unset| tracing_subscriber::EnvFilter::new(FILTER));
     runtime::share_heaps();
-    let mut log = runtime::QueuedLog::start();
+    let mut log = runtime::QueuedLog::start(options.data.join(super::paths::LOG));
     let queue = log.clone();
     // Refused only if somebody else set the logger up already.
     let _already = tracing_subscriber::fmt()

@@ -65,6 +65,7 @@ impl Images {
             created: said.created.clone(),
             platform: said.platform(),
             came_ms: now_ms(),
+            replaced_ms: None,
             origin,
             layers,
         };
@@ -175,9 +176,7 @@ impl Inner {
             None => self.settle_image(wanted, part)?,
             Some(known) => self.renew(wanted, known)?,
         }
-        let mut state = self.state();
-        state.names.extend(wanted.names.iter().map(|name| (name.clone(), wanted.id)));
-        drop(state);
+        wanted.names.iter().for_each(|name| self.move_name(name, wanted.id));
         drop(writing);
         Ok(())
     }
@@ -248,11 +247,25 @@ impl Inner {
 
     /// Writes down that somebody asked for an image that is here.
     pub(super) fn ask_for(&self, id: &Digest) -> Result<(), ImageError> {
-        let known = self.state().images.get(id).cloned();
-        let Some(mut record) = known.filter(|known| known.origin != Origin::Asked) else {
+        self.edit(id, |record| record.origin = Origin::Asked)
+    }
+
+    /// Gives a name to an image in memory, and marks the image that loses it.
+    pub(super) fn move_name(&self, name: &Reference, to: Digest) {
+        let replaced = self.state().names.insert(name.clone(), to);
+        if let Some(replaced) = replaced.filter(|id| *id != to) {
+            let _stays_until_pruned =
+                self.edit(&replaced, |record| record.replaced_ms = Some(now_ms()));
+        }
+    }
+
+    fn edit(&self, id: &Digest, change: impl FnOnce(&mut ImageRecord)) -> Result<(), ImageError> {
+        let Some(known) = self.state().images.get(id).cloned() else { return Ok(()) };
+        let mut record = known.clone();
+        change(&mut record);
+        if record == known {
             return Ok(());
-        };
-        record.origin = Origin::Asked;
+        }
         let failed = self.disk.failed("record an image");
         let info = record::text(&record).map_err(&failed)?;
         let name = format!("{}/{INFO}", id.hex());
@@ -266,7 +279,7 @@ impl Inner {
     fn renew(&self, wanted: &Wanted, known: ImageRecord) -> Result<(), ImageError> {
         let mut record = known.clone();
         if wanted.record.origin == Origin::Asked {
-            record.origin = Origin::Asked;
+            (record.origin, record.replaced_ms) = (Origin::Asked, None);
         }
         let dir = format!("{}/", wanted.id.hex());
         let failed = self.disk.failed("record an image");

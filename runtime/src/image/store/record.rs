@@ -61,6 +61,9 @@ pub(super) struct ImageRecord {
     pub(super) created: Option<String>,
     pub(super) platform: String,
     pub(super) came_ms: u64,
+    /// When another image last took one of its names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replaced_ms: Option<u64>,
     pub(super) origin: Origin,
     pub(super) layers: Vec<LayerInfo>,
 }

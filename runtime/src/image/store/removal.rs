@@ -37,7 +37,7 @@ impl Images {
         // Whoever names an image wants it, by whatever way it came.
         self.0.ask_for(id)?;
         self.0.write_names(Some((&BTreeSet::from([name.clone()]), *id)))?;
-        self.0.state().names.insert(name.clone(), *id);
+        self.0.move_name(name, *id);
         Ok(())
     }
 
@@ -97,6 +97,21 @@ impl Images {
             removed.bytes += more.bytes;
         }
         Ok(removed)
+    }
+
+    /// Removes the images that lost their last name to another, and have been unused for `age` since.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    pub fn collect_replaced(&self, age: Duration) -> Result<Removed, ImageError> {
+        let before = before_ms(age);
+        self.0.take_away(|state| {
+            Ok(whole(state, |id, record| {
+                record.replaced_ms.is_some_and(|at| at.max(state.last_needed_ms(id)) <= before)
+                    && state.names_of(id).is_empty()
+            }))
+        })
     }
 
     /// Files that plain processes brought along and that nobody needed for `age`: images that

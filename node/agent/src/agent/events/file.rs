@@ -2,7 +2,7 @@
 //!
 //! A line that cannot be read, as after a power cut or a downgrade, is skipped.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use starling_core::event::Event;
 
 use super::EVENTS_KEPT;
+use super::history::History;
 use crate::host::usage::Space;
 
 const FILE: &str = "events.jsonl";
@@ -25,6 +26,8 @@ pub(super) struct EventFile {
     data: PathBuf,
     lines: usize,
     last_number: u64,
+    /// The last number in the older file.
+    rotated_at: u64,
     /// Whether the file is known to end with a whole line.
     is_whole: bool,
 }
@@ -36,18 +39,21 @@ fn read(path: &Path) -> Vec<Event> {
 }
 
 impl EventFile {
-    pub(super) fn open(data: &Path) -> (Self, VecDeque<Arc<Event>>) {
+    pub(super) fn open(data: &Path) -> (Self, History) {
         let (older, newer) = (read(&data.join(OLDER_FILE)), read(&data.join(FILE)));
-        let (lines, mut last_number, mut past) = (newer.len(), 0, VecDeque::new());
+        let is_valid = |number: &u64| *number < u64::MAX / 2;
+        let rotated_at = older.iter().map(|event| event.number).filter(is_valid).max().unwrap_or(0);
         // A write that failed halfway is repeated.
-        for event in older.into_iter().chain(newer) {
-            if event.number > last_number && event.number < u64::MAX / 2 {
-                last_number = event.number;
-                past.push_back(Arc::new(event));
-            }
-        }
-        past.drain(..past.len().saturating_sub(EVENTS_KEPT));
-        (Self { data: data.to_owned(), lines, last_number, is_whole: false }, past)
+        let mut all =
+            BTreeMap::from_iter(older.into_iter().chain(newer).map(|event| (event.number, event)));
+        all.retain(|number, _| is_valid(number));
+        let (lines, last_number, mut past) = (
+            all.range(rotated_at + 1..).count(),
+            all.keys().last().copied().unwrap_or(0),
+            History::default(),
+        );
+        all.into_values().for_each(|event| _ = past.add(event));
+        (Self { data: data.to_owned(), lines, last_number, rotated_at, is_whole: false }, past)
     }
 
     pub(super) fn last_number(&self) -> u64 {
@@ -64,12 +70,15 @@ impl EventFile {
         }
         let path = self.data.join(FILE);
         let size = fs::metadata(&path).map_or(0, |file| file.len());
+        let mut carried = &events[..0];
         if size >= FILE_BYTES_MAX || (size > 0 && self.lines >= EVENTS_KEPT) {
             fs::rename(&path, self.data.join(OLDER_FILE))?;
-            self.lines = 0;
+            // Those that are still kept, and may have been only in the file that is now gone.
+            carried = &events[..events.partition_point(|event| event.number <= self.rotated_at)];
+            (self.lines, self.rotated_at) = (0, self.last_number);
         }
         let mut text = if self.is_whole || size == 0 { Vec::new() } else { vec![b'\n'] };
-        for event in new {
+        for event in carried.iter().chain(new) {
             serde_json::to_writer(&mut text, &**event)?;
             text.push(b'\n');
         }
@@ -96,7 +105,9 @@ mod tests {
     fn events(numbers: std::ops::RangeInclusive<u64>) -> Vec<Arc<Event>> {
         let what = What::JobStopped { job: JobId::new([1; 16]) };
         numbers
-            .map(|number| Event { number, at: WallTime(number), what: what.clone() }.into())
+            .map(|number| {
+                Event { number, at: WallTime(number), repeats: None, what: what.clone() }.into()
+            })
             .collect()
     }
 
@@ -105,9 +116,12 @@ mod tests {
         let data = tempfile::tempdir().expect("a directory");
         for round in 0..15 {
             let (mut file, _) = EventFile::open(data.path());
-            file.append(&events(1..=(round + 1) * 1000)).expect("stores");
+            file.append(&events(round * 1000 + 1..=(round + 1) * 1000)).expect("stores");
         }
-        assert_eq!(EventFile::open(data.path()).1, events(15_001 - EVENTS_KEPT as u64..=15_000));
+        assert_eq!(
+            EventFile::open(data.path()).1.all(),
+            events(15_001 - EVENTS_KEPT as u64..=15_000)
+        );
         let stored = [FILE, OLDER_FILE].map(|name| read(&data.path().join(name)).len());
         assert!(stored.iter().all(|lines| *lines <= EVENTS_KEPT + 1000), "{stored:?}");
     }
@@ -120,7 +134,7 @@ mod tests {
         for length in (0..=whole.len()).step_by(7) {
             fs::write(data.path().join(FILE), &whole[..length]).expect("writes");
             EventFile::open(data.path()).0.append(&events(1..=3)).expect("stores");
-            assert_eq!(EventFile::open(data.path()).1, events(1..=3), "{length}");
+            assert_eq!(EventFile::open(data.path()).1.all(), events(1..=3), "{length}");
         }
     }
 }

@@ -127,7 +127,7 @@ pub(crate) fn all_users<'a>(
     cluster: &'a Cluster,
     mirror: &Mirror,
 ) -> impl Iterator<Item = User<'a>> {
-    let listed = cluster.state().jobs().filter(|(_, intent)| !intent.removed);
+    let listed = cluster.state().relevant_jobs();
     let specs = listed
         .filter_map(|(job, _)| Some((*job, cluster.state().spec_of(job)?.1)))
         .filter(|(_, spec)| spec.namespace == mirror.namespace);

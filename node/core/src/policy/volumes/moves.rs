@@ -34,7 +34,7 @@ pub(crate) fn users(view: View<'_>) -> Vec<User<'_>> {
         let copies = volumes.iter().filter_map(|it| Some(it.local_copy()?.copy.id)).collect();
         all.push(User { spec, slot: it.id.slot.clone(), is_stopped: false, copies });
     }
-    for (job, intent) in cluster.state().jobs().filter(|(_, intent)| !intent.removed) {
+    for (job, intent) in cluster.state().relevant_jobs() {
         let spec = cluster.state().spec_of(job).map(|(_, spec)| spec);
         let Some(spec) = spec.filter(|it| super::has_volumes(it)) else { continue };
         let is_stopped = job_status::is_over(cluster, job);

@@ -1,0 +1,71 @@
+//! Indexes that keep finished jobs and finished slots out of repeated work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::State;
+use crate::id::JobId;
+use crate::intent::JobIntent;
+use crate::spec::{JobKind, JobSpec};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Progress {
+    /// Each with the number of its first slots that are settled.
+    unfinished: BTreeMap<JobId, u32>,
+    relevant: BTreeSet<JobId>,
+}
+
+impl Progress {
+    pub(super) fn forget(&mut self, job: &JobId) {
+        self.unfinished.remove(job);
+        self.relevant.remove(job);
+    }
+
+    /// `None` if nothing of the job is wanted.
+    pub(super) fn settled(&self, job: &JobId) -> Option<u32> {
+        self.unfinished.get(job).copied()
+    }
+}
+
+fn matters_after_its_end(spec: &JobSpec) -> bool {
+    spec.run_of.is_some()
+        || spec.project_service().is_some()
+        || spec.has_anonymous_volumes()
+        || spec.groups.iter().any(|group| {
+            group.volumes().next().is_some()
+                || group.tasks.iter().any(|task| task.restart.is_some())
+        })
+}
+
+impl State {
+    pub(super) fn note_progress(&mut self, job: &JobId) {
+        let Some(intent) = self.jobs.get(job).filter(|intent| !intent.removed) else { return };
+        let (spec, known) = (self.spec_of(job), self.progress.settled(job).unwrap_or(0));
+        let settled = match spec {
+            _ if !intent.is_live() => None,
+            Some((generation, spec))
+                if spec.kind == JobKind::Batch && spec.schedule.is_none() && !spec.global =>
+            {
+                let open = (known..)
+                    .zip(spec.slots_after(job, known))
+                    .find(|(_, slot)| self.settled(slot, &generation).is_none());
+                open.map(|(position, _)| if spec.groups.len() == 1 { position } else { 0 })
+            }
+            _ => Some(0),
+        };
+        let is_relevant =
+            settled.is_some() || spec.is_some_and(|(_, spec)| matters_after_its_end(spec));
+        self.progress.forget(job);
+        self.progress.unfinished.extend(settled.map(|settled| (*job, settled)));
+        self.progress.relevant.extend(is_relevant.then_some(*job));
+    }
+
+    /// The jobs that are neither stopped nor finished.
+    pub fn unfinished_jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+        self.progress.unfinished.keys().filter_map(|job| self.jobs.get_key_value(job))
+    }
+
+    /// Those, and the ended jobs that have volumes or a restart policy, or belong to a schedule or a project.
+    pub fn relevant_jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+        self.progress.relevant.iter().filter_map(|job| self.jobs.get_key_value(job))
+    }
+}
