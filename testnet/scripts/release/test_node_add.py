@@ -138,3 +138,26 @@ def test_a_member_of_another_cluster_is_refused_also_while_it_is_down(starling):
         assert laptop.error("node", "add", second.login) == "other_cluster"
         assert laptop.json("node", "add", "--cluster=own", first.login)["cluster"] != other
         assert second.json("up")["cluster"] == other
+
+
+@pytest.mark.breadth
+def test_contexts_follow_their_cluster_and_their_token(starling):
+    with bare_hosts(starling, 2) as (laptop, (first, second)):
+        laptop.cli("node", "add", first.login, second.login, "--", "--http-listen=0.0.0.0")
+        laptop.cli("image", "load", "-i", image_archive("busybox"))
+        colleague, job = replace(laptop, user="colleague"), replace(laptop, user="job")
+        token = first.cli("token", "create", "--role=deployer", "--namespace=shop", "-q").stdout
+        laptop.shell('printf %s "$1" >token; starling token ca >ca.pem', token)
+        url = f"https://{first.address}:7829"
+        job.shell(f"starling context add ci {url} --ca ca.pem --token-file token")
+        project = "services: {web: {image: busybox, command: sleep 999, init: true}}"
+        job.shell('printf %s "$1" >compose.yaml; starling compose up --wait', project)
+        assert [listed["namespace"] for listed in first.listed("jobs")] == ["shop"]
+
+        colleague.cli("context", "add", "shop", f"ssh://{second.login}")
+        first.cli("node", "rm", "--force", second.name)
+        wait_until("the removal", lambda: second.read("status").get("removed"))
+        assert colleague.error("node", "ls") == "other_cluster"
+        assert laptop.error("node", "add", second.login) == "removed"
+        laptop.cli("node", "add", second.login, "--", "--new")
+        assert len(colleague.json("node", "ls")["items"]) == 2

@@ -349,8 +349,8 @@ impl JobSpec {
         }
     }
 
-    /// The spec as the blob that its hash names.
-    pub fn to_blob(&self) -> Result<(ContentHash, Vec<u8>), BadSpec> {
+    /// The version that it is stored in.
+    pub fn format(&self) -> u32 {
         let tasks = self.groups.iter().flat_map(|group| &group.tasks);
         let has_layers = tasks.filter_map(|it| it.run.image()).any(|it| !it.layers.is_empty());
         let words = [
@@ -373,8 +373,12 @@ impl JobSpec {
         ];
         let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
         let needed = self.groups.iter().map(GroupSpec::version).chain(said);
-        let needed = needed.max().unwrap_or(FIRST_VERSION);
-        let mut stored = Self { version: needed.max(self.version), ..self.clone() };
+        needed.max().unwrap_or(FIRST_VERSION).max(self.version)
+    }
+
+    /// The spec as the blob that its hash names.
+    pub fn to_blob(&self) -> Result<(ContentHash, Vec<u8>), BadSpec> {
+        let mut stored = Self { version: self.format(), ..self.clone() };
         stored.tasks_mut().for_each(extension::store_pins);
         stored.tasks_mut().for_each(extension::store_options);
         let bytes = codec::to_cbor(&stored)?;

@@ -51,7 +51,11 @@ impl Agent {
     ) -> Result<(), ServiceError> {
         principal.set_namespace(spec);
         if principal.role == Role::Admin {
-            return Ok(());
+            let format = spec.format();
+            return self
+                .store
+                .look(move |core, _| crate::store::admission::check_format(core.state(), format))
+                .await?;
         }
         let mut copy = spec.clone();
         let (ports, confined) =

@@ -83,6 +83,25 @@ pub(crate) struct Admission<'a> {
     protection: OnceCell<Protection>,
 }
 
+/// Refuses a job that the release before an unfinalized upgrade could not read.
+pub(crate) fn check_format(
+    state: &gossip_core::state::State,
+    format: u32,
+) -> Result<(), ServiceError> {
+    if state
+        .nodes()
+        .filter_map(|(_, card)| card.software.as_ref()?.held)
+        .all(|held| format <= held.job)
+    {
+        return Ok(());
+    }
+    let complaint = starling_api::types::Complaint::new(
+        "not_finalized",
+        "the previous release could not read this job",
+    );
+    Err(ServiceError::conflict(complaint.hint("run `starling upgrade --finalize` first")))
+}
+
 impl<'a> Admission<'a> {
     pub(crate) fn new(reader: Reader<'a>, caller: &'a Principal) -> Self {
         Self { reader, caller, users: OnceCell::new(), protection: OnceCell::new() }
@@ -117,16 +136,7 @@ impl<'a> Admission<'a> {
 
     /// Checks a new version of a job, and sets whether it is confined.
     pub(crate) fn job(&self, spec: &mut JobSpec) -> Result<NewPorts, ServiceError> {
-        let mut held = self.state().nodes().filter_map(|(_, card)| card.software.as_ref()?.held);
-        if held.any(|formats| formats.job < spec.version) {
-            let complaint = starling_api::types::Complaint::new(
-                "not_finalized",
-                "the previous release could not read this job",
-            );
-            return Err(ServiceError::conflict(
-                complaint.hint("run `starling upgrade --finalize` first"),
-            ));
-        }
+        check_format(self.state(), spec.format())?;
 
         if self.is_admin() {
             spec.confined = spec.confined
