@@ -2,9 +2,9 @@
 
 Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
 the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
-replicated volume, `pressure` a memory leak and a process flood, `shares` NFS and SMB volumes, and
-`tunnel` the kernel's WireGuard. `arm64` runs only when named: an arm64 guest without Docker joins
-two x86-64 nodes, and runs the runtime and escape tests.
+replicated volume, `pressure` a memory leak and a process flood, `shares` NFS and SMB volumes,
+`tunnel` the kernel's WireGuard, and `upgrade` `starling upgrade`. `arm64` runs only when named: an
+arm64 guest without Docker joins two x86-64 nodes, and runs the runtime and escape tests.
 """
 
 import argparse
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from . import host_mirror, host_pressure, host_shares, host_tunnel
+from . import host_mirror, host_pressure, host_shares, host_tunnel, host_upgrade
 from .arm64 import scenario as arm64
 from .common import (
     Failure,
@@ -33,7 +33,7 @@ from .deb import package
 from .host_guest import OUTSIDE_PAGE, OUTSIDE_SERVER, Guest
 from .host_unit import BUSYBOX, RUN, START_TIMEOUT, UNIT, Scenario, Step, agent_pid, restart_agent
 
-SCENARIOS = ["applications", "mirror", "pressure", "shares", "tunnel"]
+SCENARIOS = ["applications", "mirror", "pressure", "shares", "tunnel", "upgrade"]
 IMAGES = ["nginx", "postgres"]
 NGINX_PORT = 8080
 POSTGRES_PORT = 5432
@@ -143,6 +143,8 @@ def prepare(name: str, firewalls: list[str]) -> Scenario:
         return host_shares.scenario()
     if name == "tunnel":
         return host_tunnel.scenario()
+    if name == "upgrade":
+        return host_upgrade.scenario()
     return applications(firewalls)
 
 

@@ -75,6 +75,9 @@ class Guest:
     def upload(self, source: Path, target: str) -> None:
         run("scp", "-F", self.ssh_config, source, f"guest:{target}", timeout=COMMAND_TIMEOUT)
 
+    def download(self, source: str, target: Path) -> None:
+        run("scp", "-F", self.ssh_config, f"guest:{source}", target, timeout=COMMAND_TIMEOUT)
+
     def write(self, path: str, text: str) -> None:
         self.run(f"mkdir -p {Path(path).parent}; printf %s {shlex.quote(text)} >{path}")
 

@@ -176,6 +176,9 @@ pub(crate) enum Command {
     /// Destroy the shop's database host, then all hosts, and count the orders
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet survive")]
     Survive(Script),
+    /// Test `starling upgrade` under load, with bad releases and through faults
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet self-upgrade trials")]
+    SelfUpgrade(Script),
     /// Test Compose projects with --copies: failover, conversion, edits and imports from Docker
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet projects wordpress")]
     Projects(Script),

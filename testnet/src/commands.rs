@@ -112,6 +112,7 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Backups(args) => script::run("backups", args),
         Command::Operations(args) => script::run("operations", args),
         Command::Survive(args) => script::run("survive", args),
+        Command::SelfUpgrade(args) => script::run("self_upgrade", args),
         Command::Projects(args) => script::run("projects", args),
         Command::Shares(args) => script::run("shares", args),
         Command::Volumes(args) => script::run("volumes", args),

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
 from typing import NoReturn
@@ -12,9 +13,12 @@ from .venv import venv_python
 SCRIPTS = Path(__file__).parents[1]
 
 
-def run_suite(name: str, description: str | None) -> NoReturn:
-    """Replace this process with pytest on the directory `name`."""
-    parser = argument_parser(name, description)
+def run_suite(name: str, description: str | None, also: Sequence[str] = ()) -> NoReturn:
+    """Replace this process with pytest on the directory `name`.
+
+    If the user selects no tests, the `on_request` tests of the words in `also` run too.
+    """
+    parser = argument_parser(name.replace("_", "-"), description)
     parser.allow_abbrev = False
     parser.usage = "%(prog)s [--starling BINARY] [WORD ...] [PYTEST OPTION ...]"
     parser.epilog = (
@@ -23,7 +27,8 @@ def run_suite(name: str, description: str | None) -> NoReturn:
     )
     args, rest = parser.parse_known_args()
     words = list(takewhile(lambda argument: not argument.startswith("-"), rest))
-    options = [f"--starling={args.starling}", *(f"--select={word}" for word in words)]
+    selected = words or (["", *also] if also else [])
+    options = [f"--starling={args.starling}", *(f"--select={word}" for word in selected)]
     pytest = ["-B", "-m", "pytest", str(SCRIPTS / name), *options, *rest[len(words) :]]
 
     def main() -> NoReturn:

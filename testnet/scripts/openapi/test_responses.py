@@ -55,6 +55,7 @@ EXCLUDED = (
     "deliver_edits",
     "load_images",
     "import_image",
+    "upload_release",
 )
 
 # A generated image name can name any registry, so jobs must never pull.

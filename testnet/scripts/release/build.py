@@ -59,13 +59,13 @@ def _compact(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def _entry(path: Path, **fields: str) -> str:
+def manifest_entry(path: Path, **fields: str) -> str:
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     return _compact({"name": path.name, **fields, "size": path.stat().st_size, "sha256": digest})
 
 
-def _manifest(build: Build, entries: list[str]) -> str:
+def manifest(build: Build, entries: list[str]) -> str:
     """install.sh needs each entry on a line of its own."""
     glibc = dotted(GLIBC_FLOOR)
     header = {"format": 1, "version": build.version, "commit": build.commit, "glibc": glibc}
@@ -100,9 +100,9 @@ def build_release(binaries: Mapping[str, Path], output: Path, secret_key: Path) 
             deb.stage(binary, native, root)
             for kind, pack in (("archive", _build_archive), ("deb", deb.build_deb)):
                 path = pack(binary, build.version, root, files)
-                entries.append(_entry(path, kind=kind, architecture=binary.architecture))
-        entries.append(_entry(installer, kind="installer"))
-        (files / "manifest.json").write_text(_manifest(build, entries))
+                entries.append(manifest_entry(path, kind=kind, architecture=binary.architecture))
+        entries.append(manifest_entry(installer, kind="installer"))
+        (files / "manifest.json").write_text(manifest(build, entries))
         sign(files / "manifest.json", secret_key)
         for path in files.iterdir():
             path.rename(output / path.name)

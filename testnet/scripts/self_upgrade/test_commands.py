@@ -1,0 +1,139 @@
+"""Undo, finalization, offline nodes and upgrades by hand."""
+
+import json
+
+import pytest
+
+from ..operations.steps import on, wait_for_no_problem, wait_for_problem
+from ..release.signing import throwaway_key
+from ..replication.steps import Volume, serve
+from ..volumes.steps import expect_error
+from .steps import (
+    TIMEOUT,
+    eventually,
+    expect_build,
+    expect_no_old_daemons,
+    expect_working,
+    idle_pids,
+    install,
+    old_processes,
+    progress,
+    start_idle,
+    upgrade,
+    wait_for_state,
+)
+
+pytestmark = [pytest.mark.fresh_cluster, pytest.mark.on_request("commands")]
+
+
+def upgrade_without_last(cluster, releases):
+    n1, n2, n3 = cluster.hosts
+    n3.power_off()
+    eventually("n3 to be unreachable", lambda: progress(n3, n1)["reachable"], False)
+    assert upgrade(n1, releases.good)["state"] == "running"
+    expect_build([n1, n2], releases.new)
+
+
+def test_offline_node_catches_up(cluster, releases):
+    n1, n2, n3 = cluster.hosts
+    upgrade_without_last(cluster, releases)
+    expect_error(n1, "upgrade_state", "upgrade", "--finalize")
+    # The archive must come from a node that did not get it from the client.
+    n1.power_off()
+    n3.boot()
+    wait_for_state([n2, n3], "complete")
+    expect_build([n3], releases.new)
+
+
+def test_node_with_other_keys_refuses(cluster, releases):
+    n1, _, n3 = cluster.hosts
+    upgrade_without_last(cluster, releases)
+    other_key = throwaway_key(cluster.scratch).with_suffix(".pub")
+    n3.flags = [*n3.flags, f"--release-key={other_key}"]
+    n3.boot()
+    wait_for_problem(n1, "upgrade_failed", n3.name, TIMEOUT)
+    expect_build([n3], releases.old)
+    assert list(n3.path(n3.data / "releases").glob(f"*{releases.new.commit}")) == []
+    expect_working(cluster)
+
+
+def test_undo(cluster, releases):
+    n1, n2, n3 = hosts = cluster.hosts
+    volume, tasks = Volume(cluster), start_idle(cluster)
+    volume.create(n2)
+    service = serve(volume, n2)
+    expect_error(n1, "upgrade_state", "upgrade", "--undo")
+    preview = upgrade(n1, "--dry-run", releases.good)
+    assert [volume.name in notice for notice in preview["notices"]] == [True]
+    assert n1.read("upgrade")["state"] == "none"
+
+    for client, argument, build in (
+        (n1, releases.good, releases.new),
+        (n3, "--undo", releases.old),
+    ):
+        assert upgrade(client, argument)["state"] == "complete"
+        expect_build(hosts, build)
+        expect_no_old_daemons(hosts)
+        service.expect_on(n2)
+    assert idle_pids(cluster) == tasks
+    n3.power_off()
+    n3.boot()
+    wait_for_state(hosts, "complete")
+    expect_build(hosts, releases.old)
+
+
+def test_formats_are_held_until_finalized(cluster, releases):
+    n1, _, n3 = hosts = cluster.hosts
+    expect_error(n1, "upgrade_state", "upgrade", "--finalize")
+    upgrade(n1, releases.good)
+    # This stands for a previous release that knew no constraints.
+    n3.cli("down")
+    path = n3.path(n3.data / "releases/state.json")
+    record = json.loads(path.read_text())
+    record["held"]["job"] = 2
+    path.write_text(json.dumps(record))
+    n3.up()
+    constrained = ["run", "-d", *on(n1), "--json", "--exec", "true"]
+
+    def is_refused():
+        result = n3.cli(*constrained, check=False)
+        return result.returncode != 0 and '"not_finalized"' in result.stdout + result.stderr
+
+    eventually("the edit to reach the node's card", is_refused, True)
+
+    wait_for_state(hosts, "complete")
+    assert n1.json("upgrade", "--finalize")["state"] == "finalized"
+    eventually("steps", lambda: [progress(host, n3)["step"] for host in hosts], ["finalized"] * 3)
+    n3.cli(*constrained)
+    expect_error(n1, "upgrade_state", "upgrade", "--undo")
+    kept = {"state.json", f"{releases.new.version}-{releases.new.commit}"}
+    for host in hosts:
+        assert {file.name for file in host.path(host.data / "releases").iterdir()} == kept
+    expect_build(hosts, releases.new)
+
+
+def test_upgrade_by_hand(cluster, releases):
+    n1, n2, _ = hosts = cluster.hosts
+    volume, tasks = Volume(cluster), start_idle(cluster)
+    volume.create(n2)
+    service = serve(volume, n2)
+    task = service.task(n2)
+    for host in hosts:
+        install(host, releases.program(releases.new))
+        host.cli("down")
+        host.up()
+        volume.wait_healthy(n2)
+
+    def listed():
+        return {node["name"]: node.get("old_daemons", []) for node in n1.items("node", "ls")}
+
+    eventually("the old daemons", listed, {"n1": [], "n2": ["mirror"], "n3": []})
+    wait_for_problem(n1, "version_skew", n2.name, TIMEOUT)
+    assert old_processes(n2, "starling-mirror")
+    assert service.task(n2) == task
+
+    assert upgrade(n1, "--daemons")["state"] == "complete"
+    expect_no_old_daemons(hosts)
+    wait_for_no_problem(n1, n2.name)
+    service.expect_on(n2)
+    assert idle_pids(cluster) == tasks
