@@ -279,6 +279,7 @@ impl Driver {
         match self.node.volumes.mirror_daemon() {
             Daemon::Unneeded | Daemon::Current | Daemon::Pinned => {
                 self.store(|record| record.done_at = Some(wall_now())).await?;
+                self.report(upgrade, Step::Done, None).await;
             }
             Daemon::Unknown => {
                 self.report(upgrade, Step::Confirmed, Some("its mirror daemon does not answer"))

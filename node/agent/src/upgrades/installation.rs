@@ -8,6 +8,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use gossip_core::moment::WallTime;
 use gossip_core::upgrade::{BuildId, Formats};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use starling_api::remote::is_older;
 
 const RECORD: &str = "state.json";
+const UPLOAD_KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// An installed program of any age reads it, so fields can only be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,7 +132,7 @@ impl Installation {
         write(&self.program(build), binary, 0o755)
     }
 
-    /// Deletes all but the recorded binaries and these archives.
+    /// Deletes all but the recorded binaries and these archives. While there are any, recent uploads stay too.
     pub(super) fn prune(&self, archives: &[String]) -> io::Result<()> {
         let Record { confirmed, previous, .. } = self.record();
         let programs = confirmed.iter().chain(&previous).map(|build| self.program(build));
@@ -141,7 +143,11 @@ impl Installation {
         );
         for entry in fs::read_dir(&self.0)? {
             let path = entry?.path();
-            if !kept.iter().any(|kept| kept.starts_with(&path)) {
+            let is_upload = path.is_file()
+                && path.metadata()?.modified()?.elapsed().is_ok_and(|age| age < UPLOAD_KEPT_FOR);
+            if (archives.is_empty() || !is_upload)
+                && !kept.iter().any(|kept| kept.starts_with(&path))
+            {
                 fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))?;
             }
         }

@@ -132,7 +132,7 @@ pub(super) async fn findings(door: &Door) -> Result<Vec<Finding>, Failed> {
         );
         if closed.is_empty() {
             closed.push(Finding::ok(NAME, format!("the ports of {} are open", peer.name)));
-        } else if closed.len() == PORTS.len() && !is_ready(door, peer).await {
+        } else if closed.len() > 1 && !is_ready(door, peer).await {
             closed = vec![Finding::warn(
                 NAME,
                 format!("{} is unreachable", peer.name),

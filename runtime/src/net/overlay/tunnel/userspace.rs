@@ -42,6 +42,7 @@ const OVERHEAD: usize = 32;
 /// Message types of WireGuard.
 const COOKIE_REPLY: u8 = 3;
 const DATA: u8 = 4;
+const WAKE_TRIES: u32 = 2000;
 /// No peer has this address.
 const UNROUTED: (Ipv4Addr, u16) = (Ipv4Addr::new(169, 254, 1, 2), 9);
 /// Keeps a persistent error from using a whole processor.
@@ -127,15 +128,20 @@ impl Userspace {
         let _ = self.shared.tun.persist();
         self.shared.is_detached.store(true, Ordering::Relaxed);
         // Each thread is woken from its read.
-        let _ = rustix::net::shutdown(&self.shared.socket, rustix::net::Shutdown::Read);
         let wake = || {
+            self.shared.socket.send_to(&[0], self.shared.socket.local_addr()?).or_else(|_| {
+                self.shared
+                    .socket
+                    .send_to(&[0], (Ipv4Addr::LOCALHOST, self.shared.socket.local_addr()?.port()))
+            })?;
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
             socket.set_nonblocking(true)?;
             let socket = tokio::net::UdpSocket::from_std(socket)?;
             socket.bind_device(Some(TUNNEL.as_bytes()))?;
             socket.into_std()?.send_to(&[0], UNROUTED)
         };
-        while Arc::strong_count(&self.shared) > 1 && wake().is_ok() {
+        for _ in (0..WAKE_TRIES).take_while(|_| Arc::strong_count(&self.shared) > 1) {
+            let _tried_again = wake();
             thread::sleep(ERROR_PAUSE);
         }
     }
