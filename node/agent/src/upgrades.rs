@@ -66,6 +66,7 @@ fn software(record: &Record, keys: &[String]) -> Software {
         architecture: gossip_core::container::local_architecture().to_owned(),
         release_keys: keys.to_vec(),
         held: record.held,
+        previous: record.previous.clone(),
         ..Software::default()
     }
 }

@@ -112,11 +112,10 @@ pub(crate) async fn run(args: UpgradeArgs, client: &mut Client, out: Output) -> 
         }
     }
     if out.format == Format::Human {
-        for NodeUpgrade { name, build, .. } in &preview.nodes {
-            let change = manifest
-                .iter()
-                .filter(|new| new.build != *build)
-                .map(|new| format!(" -> {}", new.build));
+        for NodeUpgrade { name, build, previous, .. } in &preview.nodes {
+            let target =
+                manifest.as_ref().map(|new| &new.build).or(previous.as_ref().filter(|_| args.undo));
+            let change = target.filter(|new| *new != build).map(|new| format!(" -> {new}"));
             out.line(&format!("{name}: {build}{}", String::from_iter(change)))?;
         }
         preview.notices.iter().try_for_each(|notice| out.line(notice))?;
@@ -187,7 +186,7 @@ async fn follow(attempt: u32, client: &mut Client, out: Output) -> Result<Answer
                 format!("the upgrade has stopped, and {} runs {}", node.name, node.build),
             )
             .because(line(node))
-            .hint("see that node's log, then repeat the command or run `starling upgrade --undo`")
+            .hint("see that node's log, then repeat the command or run `starling upgrade --undo`; a slow node needs a longer --trial")
             .into());
         }
         let lines = Vec::from_iter(view.nodes.iter().map(line));

@@ -21,6 +21,7 @@ from .steps import (
     start_idle,
     upgrade,
     wait_for_state,
+    wait_for_trial,
 )
 
 pytestmark = [pytest.mark.fresh_cluster, pytest.mark.on_request("commands")]
@@ -82,6 +83,39 @@ def test_undo(cluster, releases):
     expect_build(hosts, releases.old)
 
 
+def test_undo_ends_a_trial_and_never_passes_a_finalized_release(cluster, releases):
+    n1, n2, n3 = hosts = cluster.hosts
+    n2.cli("upgrade", "-d", "--trial=1h", releases.good)
+    wait_for_trial(n1, releases.new)
+    upgrade(n2, "--undo")
+    expect_build(hosts, releases.old)
+    expect_error(n2, "upgrade_state", "upgrade", "--undo")
+
+    upgrade(n2, releases.good)
+    n3.power_off()
+    n2.cli("upgrade", "--finalize")
+    expect_error(n2, "upgrade_failed", "upgrade", releases.script("exit 1"))
+    upgrade(n2, "--undo")
+    n3.boot()
+    wait_for_state(hosts, "complete")
+    expect_build(hosts, releases.new)
+
+
+def test_damaged_record_and_binary(cluster, releases):
+    n1, n2, n3 = hosts = cluster.hosts
+    upgrade(n1, releases.good)
+    for host, pattern in ((n2, "state.json"), (n3, f"*{releases.new.commit}/starling")):
+        host.cli("down")
+        [path] = host.path(host.data / "releases").glob(pattern)
+        path.unlink()
+        path.write_text("{")
+        path.chmod(0o755)
+        host.up()
+    wait_for_trial(n3, releases.new)
+    wait_for_state(hosts, "complete")
+    expect_build(hosts, releases.new)
+
+
 def test_formats_are_held_until_finalized(cluster, releases):
     n1, _, n3 = hosts = cluster.hosts
     expect_error(n1, "upgrade_state", "upgrade", "--finalize")
@@ -106,7 +140,7 @@ def test_formats_are_held_until_finalized(cluster, releases):
     eventually("steps", lambda: [progress(host, n3)["step"] for host in hosts], ["finalized"] * 3)
     n3.cli(*constrained)
     expect_error(n1, "upgrade_state", "upgrade", "--undo")
-    kept = {"state.json", f"{releases.new.version}-{releases.new.commit}"}
+    kept = {"state.json", "state.json.copy", f"{releases.new.version}-{releases.new.commit}"}
     for host in hosts:
         assert {file.name for file in host.path(host.data / "releases").iterdir()} == kept
     expect_build(hosts, releases.new)

@@ -59,9 +59,16 @@ pub struct Upgrade {
     pub trial_s: u32,
     /// Nodes restart even where that interrupts a replicated volume.
     pub is_forced: bool,
-    /// The upgrade before it was complete, so an undo goes back no further than to that release.
-    pub follows_complete: bool,
+    pub earlier: Earlier,
     pub is_finalized: bool,
+}
+
+/// Counts of the earlier upgrades, for a node that has missed how they ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Earlier {
+    /// An undo goes back no further than to the last of these.
+    pub complete: u32,
+    pub finalized: u32,
 }
 
 impl Upgrade {
@@ -92,7 +99,9 @@ pub struct Software {
     pub release_keys: Vec<String>,
     /// The daemons of another build than the agent's.
     pub old_daemons: BTreeSet<String>,
-    /// Those of the build that it can still return to.
+    /// What an undo returns it to.
+    pub previous: Option<BuildId>,
+    /// Those of its last finalized build.
     pub held: Option<Formats>,
     pub progress: Option<Progress>,
 }

@@ -73,7 +73,10 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         (Action::Install, None) | (_, Some(_)) => {
             return Err(invalid("install needs a release, and the other actions take none"));
         }
-        (Action::Undo, None) if open.is_none() => {
+        (Action::Undo, None)
+            if open.is_none()
+                || (state == UpgradeState::Complete && view(core).action == Some(Action::Undo)) =>
+        {
             return Err(refused("there is no upgrade to undo, or it is finalized"));
         }
         (Action::Daemons, None)
@@ -84,13 +87,17 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         }
         (_, None) => (Vec::new(), open),
     };
-    let follows_complete = state == UpgradeState::Complete
-        && release != current(core).and_then(|upgrade| upgrade.release);
+    let (mut earlier, last) =
+        current(core).map(|last| (last.earlier, last.release)).unwrap_or_default();
+    earlier.finalized += u32::from(state == UpgradeState::Finalized);
+    earlier.complete += u32::from(
+        state == UpgradeState::Finalized || (state == UpgradeState::Complete && release != last),
+    );
     Ok((
         Upgrade {
             attempt: rand::random(),
             is_forced: request.force,
-            follows_complete,
+            earlier,
             action: request.action,
             release,
             trial_s,

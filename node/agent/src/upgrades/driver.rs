@@ -57,7 +57,14 @@ impl Upgrades {
     /// Returns when another binary is to run.
     pub(crate) async fn run(self) -> Result<Restart, Gone> {
         // The record is the guard's until it exits.
+        let attempt = self.installation.record().attempt;
         while trial::is_guarded() {
+            let latest = self.agent.store.look(|core, _| current(core)).await?;
+            if latest.is_some_and(|latest| {
+                latest.action == Action::Undo && Some(latest.attempt) != attempt
+            }) {
+                trial::dismiss_guard();
+            }
             sleep(POLL).await;
         }
         let record = self.installation.record();
@@ -190,7 +197,7 @@ impl Driver {
 
     /// An error means that the step is to be repeated.
     async fn advance(&mut self, upgrade: &Upgrade) -> Result<Option<Restart>, Error> {
-        let (attempt, follows_complete) = (Some(upgrade.attempt), upgrade.follows_complete);
+        let (attempt, earlier) = (Some(upgrade.attempt), upgrade.earlier);
         if self.record.attempt != attempt {
             self.store(move |record| {
                 *record = Record {
@@ -198,7 +205,12 @@ impl Driver {
                     failure: None,
                     done_at: None,
                     is_finalized: false,
-                    previous: record.previous.clone().filter(|_| !follows_complete),
+                    previous: record
+                        .previous
+                        .clone()
+                        .filter(|_| earlier.complete <= record.earlier.complete),
+                    held: record.held.filter(|_| earlier.finalized <= record.earlier.finalized),
+                    earlier,
                     ..record.clone()
                 }
             })

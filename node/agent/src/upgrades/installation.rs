@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use gossip_core::moment::WallTime;
-use gossip_core::upgrade::{BuildId, Formats};
+use gossip_core::upgrade::{BuildId, Earlier, Formats};
 use serde::{Deserialize, Serialize};
 use starling_api::remote::is_older;
 
 const RECORD: &str = "state.json";
+/// Read if the record is damaged.
+const RECORD_COPY: &str = "state.json.copy";
 const UPLOAD_KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// An installed program of any age reads it, so fields can only be added.
@@ -25,11 +27,13 @@ pub struct Record {
     /// The program that the service starts.
     pub installed: Option<(PathBuf, BuildId)>,
     pub confirmed: Option<BuildId>,
+    pub confirmed_bytes: Option<u64>,
     /// What `upgrade --undo` returns to.
     pub previous: Option<BuildId>,
     pub held: Option<Formats>,
     /// The fields below are of this attempt.
     pub attempt: Option<u32>,
+    pub earlier: Earlier,
     pub failure: Option<String>,
     pub done_at: Option<WallTime>,
     pub is_finalized: bool,
@@ -68,10 +72,14 @@ impl Installation {
 
     /// Without a readable record the installed program runs.
     pub fn record(&self) -> Record {
-        fs::read(self.path(RECORD))
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default()
+        let read = |name| -> io::Result<Record> {
+            Ok(serde_json::from_slice(&fs::read(self.path(name))?)?)
+        };
+        match read(RECORD) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => read(RECORD_COPY),
+            found => found,
+        }
+        .unwrap_or_default()
     }
 
     pub fn update(&self, change: impl FnOnce(&mut Record)) -> io::Result<()> {
@@ -81,7 +89,21 @@ impl Installation {
         if record == before {
             return Ok(());
         }
-        write(&self.path(RECORD), &*serde_json::to_vec_pretty(&record)?, 0o644)
+        if record.confirmed != before.confirmed {
+            record.confirmed_bytes = self.size_of_confirmed(&record);
+        }
+        let bytes = serde_json::to_vec_pretty(&record)?;
+        [RECORD_COPY, RECORD].iter().try_for_each(|name| write(&self.path(name), &*bytes, 0o644))
+    }
+
+    fn size_of_confirmed(&self, record: &Record) -> Option<u64> {
+        Some(self.program(record.confirmed.as_ref()?).metadata().ok()?.len())
+    }
+
+    /// Whether the confirmed binary still has its size. Hashing it would delay every command.
+    pub fn is_whole(&self) -> bool {
+        let record = self.record();
+        self.size_of_confirmed(&record) == record.confirmed_bytes
     }
 
     /// The binary that should run in place of this installed build. A later installation of the same or a
@@ -115,9 +137,7 @@ impl Installation {
 
     /// Copies the running binary, because a package may replace its file.
     pub(super) fn keep_running(&self, own: &BuildId) -> io::Result<()> {
-        if self.is_running()
-            || (self.record().confirmed.as_ref() == Some(own) && self.program(own).exists())
-        {
+        if self.is_running() || (self.record().confirmed.as_ref() == Some(own) && self.is_whole()) {
             return Ok(());
         }
         self.install(own, File::open("/proc/self/exe")?)?;
@@ -136,11 +156,12 @@ impl Installation {
     pub(super) fn prune(&self, archives: &[String]) -> io::Result<()> {
         let Record { confirmed, previous, .. } = self.record();
         let programs = confirmed.iter().chain(&previous).map(|build| self.program(build));
-        let kept = Vec::from_iter(
-            programs
-                .chain(archives.iter().map(|hash| self.archive(hash)))
-                .chain([self.path(RECORD), std::env::current_exe()?]),
-        );
+        let kept =
+            Vec::from_iter(programs.chain(archives.iter().map(|hash| self.archive(hash))).chain([
+                self.path(RECORD),
+                self.path(RECORD_COPY),
+                std::env::current_exe()?,
+            ]));
         for entry in fs::read_dir(&self.0)? {
             let path = entry?.path();
             let is_upload = path.is_file()
@@ -198,6 +219,7 @@ mod tests {
         for later in [confirmed.clone(), build("0.10.0", "c"), build("1.0.0", "c")] {
             assert_eq!(installation.successor(&later), None);
         }
+        fs::write(installation.path(RECORD), "{").expect("damaged");
         installation.note_start(&confirmed).expect("stored");
         assert!(installation.record().held.is_some());
         installation.note_start(&build("1.0.0", "c")).expect("stored");

@@ -86,21 +86,22 @@ impl Upgrades {
                 .map_err(|why| Unstaged::Refused(why.into()))?;
             self.fetch(&file).await.map_err(Unstaged::Delayed)?;
             let (installation, build) = (self.installation.clone(), target.clone());
-            if !installation.program(&build).exists() {
+            if self.check_program(&build).await.is_err() {
                 blocking(move || unpack(&installation, &file, &build)).await.map_err(on_disk)?;
             }
         }
-        self.check_program(&target).await.map_err(|why| {
-            Unstaged::Refused(format!("{target} failed its self-check: {why}").into())
-        })?;
-        let Self { installation, build, .. } = self;
+        let Self { installation, build, .. } = self.clone();
         let keep = move || {
             if !installation.program(&build).exists() {
                 check_space(installation.directory(), std::fs::metadata("/proc/self/exe")?.len())?;
             }
             installation.keep_running(&build)
         };
-        blocking(keep).await.map_err(on_disk)
+        blocking(keep).await.map_err(on_disk)?;
+        // Last, because it also brings the binary into the page cache.
+        self.check_program(&target).await.map_err(|why| {
+            Unstaged::Refused(format!("{target} failed its self-check: {why}").into())
+        })
     }
 
     async fn check_program(&self, build: &BuildId) -> Result<(), Error> {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
-use gossip_core::upgrade::{BuildId, MIRROR_DAEMON, Step, Upgrade};
-use starling_api::remote::Manifest;
+use gossip_core::upgrade::{Action, BuildId, MIRROR_DAEMON, Step, Upgrade};
+use starling_api::remote::{Manifest, is_older};
 use starling_api::types::upgrade::{NodeUpgrade, UpgradeState, UpgradeView};
 use starling_core::Core;
 use starling_core::problems::{Code, Condition};
@@ -69,6 +69,7 @@ pub(super) fn view(core: &Core) -> UpgradeView {
         NodeUpgrade {
             name: card.name.clone(),
             build: BuildId::of(card),
+            previous: card.software.as_ref().and_then(|software| software.previous.clone()),
             reachable: !core.is_lost(node),
             old_daemons: card
                 .software
@@ -103,11 +104,29 @@ pub(super) fn view(core: &Core) -> UpgradeView {
 }
 
 pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
-    let (UpgradeView { state, nodes, .. }, mut all) = (view(core), Vec::new());
+    let (UpgradeView { state, nodes, action, release, .. }, mut all) = (view(core), Vec::new());
+    let is_over = !matches!(state, UpgradeState::Running | UpgradeState::Failed);
+    let common = release.filter(|release| {
+        is_over && action != Some(Action::Undo) && nodes.iter().any(|node| node.build == *release)
+    });
     let is_moving = nodes
         .iter()
         .any(|node| node.reachable && matches!(node.step, Some(Step::Trial | Step::Handover)));
     for NodeUpgrade { name, build, step, note, old_daemons, .. } in nodes {
+        if let Some(release) =
+            common.as_ref().filter(|release| **release != build && !is_older(release, &build))
+        {
+            let cause = format!("{name} runs {build}, and the cluster was upgraded to {release}");
+            all.push(
+                Condition::new(
+                    Code::VersionSkew,
+                    &name,
+                    cause,
+                    "run `starling upgrade SOURCE` again",
+                )
+                .on_node(&name),
+            );
+        }
         match (state, note) {
             (UpgradeState::Failed, Some(why)) if step == Some(Step::Failed) => {
                 let cause = format!("the upgrade has stopped, and {name} runs {build}: {why}");
@@ -121,10 +140,7 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
             )),
             _ => {}
         }
-        for daemon in old_daemons
-            .into_iter()
-            .filter(|_| !matches!(state, UpgradeState::Running | UpgradeState::Failed))
-        {
+        for daemon in old_daemons.into_iter().filter(|_| is_over) {
             let cause = format!("the {daemon} daemon of {name} is of another build than its agent");
             let skew = |hint| {
                 Condition::new(Code::VersionSkew, &name, cause, hint)

@@ -62,6 +62,9 @@ pub struct NodeUpgrade {
     pub name: String,
     #[schemars(with = "Object")]
     pub build: BuildId,
+    /// What an undo returns it to.
+    #[schemars(with = "Option<Object>")]
+    pub previous: Option<BuildId>,
     pub reachable: bool,
     pub old_daemons: BTreeSet<String>,
     /// `fetching`, `staged`, `trial`, `confirmed`, `handover`, `done`, `finalized` or `failed`.

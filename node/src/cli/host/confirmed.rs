@@ -50,10 +50,13 @@ pub(crate) fn exec(words: &[OsString]) -> Option<()> {
     let is_agent = matches!(command, Some("up" | "join" | "agent" | "agent-start"));
     let socket = (is_agent || data.is_some()).then_some(Path::new("/"));
     let places = Places::choose(data.as_deref(), socket, &Surroundings::here()).ok()?;
-    let program = Installation::new(&places.data_to_ask().canonicalize().ok()?)
-        .successor(&build(COMMIT))
-        .filter(|program| is_agent || is_trusted(program))?;
-    let error = Command::new(&program).args(words.get(1..)?).exec();
+    let installation = Installation::new(&places.data_to_ask().canonicalize().ok()?);
+    let program =
+        installation.successor(&build(COMMIT)).filter(|program| is_agent || is_trusted(program))?;
+    let error = match installation.is_whole() {
+        true => Command::new(&program).args(words.get(1..)?).exec(),
+        false => std::io::Error::other("it is damaged"),
+    };
 
     eprintln!("warning: cannot run {}: {error}; using the installed program", program.display());
     None
