@@ -44,6 +44,9 @@ class Node(Agent):
         agent = Path(f"/proc/{self.json('status')['pid']}/exe")
         expect("the agent runs the new binary", agent.samefile(self.binary), True)
 
+    def is_version_0_1(self) -> bool:
+        return self.cli("--version").stdout.startswith("starling 0.1.")
+
     def state_hash(self) -> str | None:
         reply = run("curl", "-fsS", "--unix-socket", self.socket, "http://localhost/v1/state")
         state_hash: str | None = json.loads(reply.stdout)["hash"]

@@ -62,7 +62,9 @@ class Features:
         self.nodes = nodes
         self.scratch = scratch
         self.old_version = nodes[0].cli("--version").stdout
-        self.claim_homes = self._deploy_claim()
+        # Version 0.1 could split a claim between nodes, and had no lifecycle hooks.
+        self.is_from_0_1 = nodes[0].is_version_0_1()
+        self.claim_homes = self._deploy_claim() if self.is_from_0_1 else {}
         nodes[0].cli("secret", "create", "password", "-", stdin="secret\n")
         nodes[0].cli("config", "create", "settings", "-", stdin="config\n")
         nodes[0].cli("secret", "create", "rotated", "-", stdin="initial")
@@ -93,19 +95,20 @@ class Features:
                 job = f"steady-{target.name}"
                 fetch = f"timeout 3 wget -qO- http://{job}/rows"
                 page = partial(shell, source, f"steady-{source.name}.1", fetch)
-                # Replacing a daemon interrupts the tunnel briefly.
+                # Replacing a released daemon interrupts the tunnel briefly.
                 eventually(f"{job} from {source.name}", page, f"{job}\n", timeout=10)
         with report.test(f"{stage}: old volumes are current and have their data"):
             for node in self.nodes:
                 self._check_volume(f"steady-{node.name}", {node.name: f"steady-{node.name}\n"})
                 self._check_volume(f"unused-{node.name}", {node.name: f"{node.name}\n"})
-        with report.test(f"{stage}: a split claim keeps both copies"):
-            self._check_claim()
+        if self.is_from_0_1:
+            with report.test(f"{stage}: a split claim keeps both copies"):
+                self._check_claim()
         if new and old:
             for age, target in [("a new", new[-1]), ("an old", old[-1])]:
                 with report.test(f"{stage}: a volume moves to {age} node"):
                     self._check_move(target)
-        if new:
+        if new and self.is_from_0_1:
             with report.test(f"{stage}: a pod with a hook needs all nodes upgraded"):
                 self._check_new_pod(new[-1], is_mixed=bool(old))
         for client in new[-1:] + old[-1:]:
@@ -118,6 +121,8 @@ class Features:
             expect("pids", self._pids(), self.pids)
 
     def check_upgraded(self, report: Report) -> None:
+        if not self.is_from_0_1:
+            return
         with report.test("status names the split claim"):
             for node in self.nodes:
                 wait_until(f"a warning at {node.name}", partial(warns_of_claim, node), timeout=20)
@@ -172,7 +177,7 @@ class Features:
         return {task["task"]: task["node_name"] for task in first.items("ps", "gallery")}
 
     def _pids(self) -> dict[str, set[int]]:
-        tasks = [*PODS, *(f"steady-{node.name}.1" for node in self.nodes)]
+        tasks = [*self.claim_homes, *(f"steady-{node.name}.1" for node in self.nodes)]
         tables = {task: self.nodes[0].items("top", task) for task in tasks}
         return {
             task: {row["pid"] for row in rows if row["command"].startswith("sh -c trap")}

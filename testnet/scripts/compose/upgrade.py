@@ -32,9 +32,12 @@ class OldProject:
         for name in ("data/seed", "settings", "key"):
             (self.directory / name).write_text(name)
         self._define("1")
-        self._compose("up", "--wait", "seeded")
-        # The other services then run where a home node would not put them.
-        self.client.cli("node", "cordon", self.client.name)
+        # Version 0.1 had no home node, and seeded a volume from a guarded directory.
+        self.is_from_0_1 = self.client.is_version_0_1()
+        if self.is_from_0_1:
+            self._compose("up", "--wait", "seeded")
+            # The other services then run where a home node would not put them.
+            self.client.cli("node", "cordon", self.client.name)
         self._compose("up", "--wait")
         self.client.cli("node", "uncordon", self.client.name)
         for name in STORES:
@@ -59,8 +62,9 @@ class OldProject:
             self._check_rows()
             for name in STORES:
                 expect(f"the node of {name}", self._nodes()[name], self.nodes[name])
-        with report.test("the steps that `up` prints move seeded data into the directory"):
-            self._check_move()
+        if self.is_from_0_1:
+            with report.test("the steps that `up` prints move seeded data into the directory"):
+                self._check_move()
 
     def _check_move(self) -> None:
         notes = self._compose("up", "-d").stderr
