@@ -153,7 +153,7 @@ fn who_took_what_two_were_asked_for_apart_is_named_the_same_everywhere() {
     b.offer(JOB, offer(log(1), 0, of_a));
     let taker = |it: &Documents| it.intent(&JOB).map(|intent| intent.authors.clone());
     assert_eq!(taker(&a), taker(&b));
-    assert!(taker(&a).is_some_and(|all| all.into_values().eq([log(1).node])));
+    assert!(taker(&a).is_some_and(|all| all.values().eq([&log(1).node])));
 }
 
 #[test]

@@ -108,7 +108,9 @@ mod tests {
     #[tokio::test]
     async fn who_comes_late_or_reads_slowly_is_told_how_much_it_missed() {
         let what = || What::JobStopped { job: JobId::new([1; 16]) };
-        let event = |number| Arc::new(Event { number, at: Default::default(), what: what() });
+        let event = |number| {
+            Arc::new(Event { number, at: Default::default(), what: what(), repeats: None })
+        };
         let (writer, live) = tokio::sync::broadcast::channel(1);
         let query = EventQuery { follow: true, since: Some(2) };
         let body =

@@ -262,6 +262,7 @@ mod tests {
             created: None,
             platform: String::new(),
             came_ms,
+            replaced_ms: None,
             origin: Origin::Asked,
             layers: layers.iter().map(layer).collect(),
         }
