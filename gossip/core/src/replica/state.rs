@@ -555,31 +555,6 @@ impl State {
         specs.filter_map(|it| it.group(&slot.group)).all(|group| group.has_index(slot.index))
     }
 
-    /// The slots that users want of a job right now; a batch slot that ended is wanted no more.
-    pub fn wanted(&self, job: &JobId) -> Vec<SlotId> {
-        self.wanted_after(job, 0).collect()
-    }
-
-    /// Whether there are any.
-    pub fn wants_any(&self, job: &JobId) -> bool {
-        self.wanted_after(job, 0).next().is_some()
-    }
-
-    /// The same without the first so many of each group, one after the other.
-    pub fn wanted_after(&self, job: &JobId, done: u32) -> impl Iterator<Item = SlotId> {
-        let settled = self.progress.settled(job);
-        let (is_live, done) = (settled.is_some(), done.max(settled.unwrap_or(0)));
-        // Of a job with a schedule the runs are wanted, which are jobs of their own.
-        let wanted = self.spec_of(job).filter(|(_, spec)| is_live && spec.schedule.is_none());
-        let job = *job;
-        wanted.into_iter().flat_map(move |(generation, spec)| {
-            let is_open = move |slot: &SlotId| {
-                spec.kind == JobKind::Service || self.settled(slot, &generation).is_none()
-            };
-            spec.slots_after(&job, done).filter(is_open)
-        })
-    }
-
     /// Whether a claim of this generation may still be wanted. Of a service an older one is until
     /// its turn in an update comes, which those know who know who is alive.
     pub fn is_wanted(&self, slot: &SlotId, generation: &Generation) -> bool {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::State;
 use crate::id::JobId;
 use crate::intent::JobIntent;
+use crate::slot::SlotId;
 use crate::spec::{JobKind, JobSpec};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,7 +22,7 @@ impl Progress {
     }
 
     /// `None` if nothing of the job is wanted.
-    pub(super) fn settled(&self, job: &JobId) -> Option<u32> {
+    fn settled(&self, job: &JobId) -> Option<u32> {
         self.unfinished.get(job).copied()
     }
 }
@@ -57,6 +58,31 @@ impl State {
         self.progress.forget(job);
         self.progress.unfinished.extend(settled.map(|settled| (*job, settled)));
         self.progress.relevant.extend(is_relevant.then_some(*job));
+    }
+
+    /// The slots that users want of a job right now; a batch slot that ended is wanted no more.
+    pub fn wanted(&self, job: &JobId) -> Vec<SlotId> {
+        self.wanted_after(job, 0).collect()
+    }
+
+    /// Whether there are any.
+    pub fn wants_any(&self, job: &JobId) -> bool {
+        self.wanted_after(job, 0).next().is_some()
+    }
+
+    /// The same without the first so many of each group, one after the other.
+    pub fn wanted_after(&self, job: &JobId, done: u32) -> impl Iterator<Item = SlotId> {
+        let settled = self.progress.settled(job);
+        let (is_live, done) = (settled.is_some(), done.max(settled.unwrap_or(0)));
+        // Of a job with a schedule the runs are wanted, which are jobs of their own.
+        let wanted = self.spec_of(job).filter(|(_, spec)| is_live && spec.schedule.is_none());
+        let job = *job;
+        wanted.into_iter().flat_map(move |(generation, spec)| {
+            let is_open = move |slot: &SlotId| {
+                spec.kind == JobKind::Service || self.settled(slot, &generation).is_none()
+            };
+            spec.slots_after(&job, done).filter(is_open)
+        })
     }
 
     /// The jobs that are neither stopped nor finished.
