@@ -297,12 +297,15 @@ def placement_ms(node: Node, name: str) -> float:
 class Footprint:
     processes: int
     pss_mib: float
+    file_backed_mib: float
     cpu_percent: float
     written_kib_per_second: float
 
     def __str__(self) -> str:
         return (
-            f"{self.processes} processes, PSS {self.pss_mib:.1f} MiB, "
+            f"{self.processes} processes, PSS {self.pss_mib:.1f} MiB "
+            f"({self.pss_mib - self.file_backed_mib:.1f} anonymous, "
+            f"{self.file_backed_mib:.1f} file-backed), "
             f"{self.cpu_percent:.3f}% of a core, writes {self.written_kib_per_second:.2f} KiB/s"
         )
 
@@ -333,10 +336,10 @@ def idle_footprint(engine: Engine, options: Options) -> Footprint:
         time.sleep(seconds)
         cpu = sum(map(cpu_ms, pids)) - cpu
         written = proc_total(pids, "io", "write_bytes") - written
-        pss_kib = proc_total(pids, "smaps_rollup", "Pss")
+        pss, files = (proc_total(pids, "smaps_rollup", name) / 1024 for name in ("Pss", "Pss_File"))
     except OSError as error:
         raise Failure(f"a process exited during the idle measurement: {error}") from error
-    return Footprint(len(pids), pss_kib / 1024, cpu / seconds / 10, written / seconds / 1024)
+    return Footprint(len(pids), pss, files, cpu / seconds / 10, written / seconds / 1024)
 
 
 if __name__ == "__main__":

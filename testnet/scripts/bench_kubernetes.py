@@ -143,9 +143,9 @@ def idle_mib(binary: Path, scratch: Path, flags: Sequence[str]) -> float:
         return resident_mib(Path(f"/proc/{pid}"))
 
 
-def resident_mib(process: Path) -> float:
+def resident_mib(process: Path, field: str = "Rss") -> float:
     lines = (process / "smaps_rollup").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("Rss:")) / 1024
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:")) / 1024
 
 
 def measure_helm(report: Report, binary: Path, rounds: int) -> None:
@@ -211,7 +211,9 @@ def memory_mib(name: str, processes: list[Path], objects: int) -> dict[str, floa
     first = sum(map(resident_mib, processes))
     time.sleep(IDLE_SECONDS)
     later = sum(map(resident_mib, processes))
-    print(f"{name:16}{later:8.2f} MiB with {objects} objects, {first:.2f} at first", flush=True)
+    anonymous = sum(resident_mib(process, "Anonymous") for process in processes)
+    print(f"{name:16}{later:8.2f} MiB with {objects} objects, {first:.2f} at first")
+    print(f"{'':16}{anonymous:8.2f} anonymous, {later - anonymous:.2f} file-backed", flush=True)
     return {"after the writes": first, "idle": later}
 
 

@@ -24,6 +24,12 @@ const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
 /// What the kernel keeps for a port while the switch is busy.
 const RECEIVE_BYTES: libc::c_int = 4 << 20;
 
+/// Moves this thread, and the processes that it starts, into a new network namespace.
+pub fn enter_new_network() -> io::Result<()> {
+    // SAFETY: only CLONE_FILES endangers the descriptors of other threads.
+    Ok(unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?)
+}
+
 /// A raw, non-blocking socket that sends and receives whole frames, each
 /// behind its virtio-net header, on one interface of this thread's namespace.
 pub fn packet_socket(interface: &str) -> io::Result<OwnedFd> {

@@ -19,15 +19,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use testnet::fabric::http::Http;
 
-pub(super) use self::crowd::{Crowd, Fault, cpu_ms, memory_mib, on_loopback};
+pub(super) use self::crowd::{Crowd, Fault, Loopback, Use, cpu_ms, memory};
 pub(super) use self::ours::Ours;
 
-use self::crowd::{Use, beside_burners};
+use self::crowd::beside_burners;
 use self::joining::Granted;
 use super::Measured;
 use super::cluster::Cluster;
 use super::figures::{self, Figure, Must};
 use super::peers::{self, or_without, unless_broken};
+use super::runtime::census::Memory;
 
 /// The peer's package, and its program.
 const SERF: &str = "serf";
@@ -158,7 +159,11 @@ impl Own {
             Figure::of(straggler, "times", &self.stragglers).must(Must::AtMost(2.0)),
             Figure::timed("a job, until the last has it on its disk", &self.jobs),
             Figure::timed("all start again at once, until the last hears all", &self.restarts),
-            Figure::of("an agent's memory as it started, at most", "MiB", &idle.peak_mib),
+            Figure::of(
+                "an agent's memory as it started, at most",
+                "MiB",
+                &idle.mib(|memory| memory.peak),
+            ),
         ]
     }
 }
@@ -205,12 +210,23 @@ fn compared(ours: &Samples, serf: &Samples) -> Vec<Figure> {
         ("an agent is killed, until all others know", |w, it| Figure::timed(w, &it.killed), 0.01),
         ("an agent is stopped, until all others know", |w, it| Figure::timed(w, &it.frozen), 0.25),
         ("an idle agent's processor time", |w, it| Figure::of(w, "ms/s", &it.idle.cpu_ms), 0.35),
-        ("an idle agent's memory", |what, it| Figure::of(what, "MiB", &it.idle.memory_mib), 1.3),
+        (
+            "an idle agent's memory",
+            |what, it| Figure::of(what, "MiB", &it.idle.mib(Memory::total)),
+            1.3,
+        ),
     ];
     let both = |(what, part, most): (&str, Part, f64)| {
         let theirs = part(&format!("{SERF}: {what}"), serf);
         let ours = part(what, ours).against(SERF, theirs.value).must(Must::RatioAtMost(most));
         [theirs, ours]
     };
-    parts.into_iter().flat_map(both).collect()
+    let memory = |what: &str, part: fn(Memory) -> u64| {
+        let theirs = Figure::of(format!("{SERF}: {what}"), "MiB", &serf.idle.mib(part));
+        let ours = Figure::of(what, "MiB", &ours.idle.mib(part)).against(SERF, theirs.value);
+        [theirs, ours]
+    };
+    let anonymous = memory("of that, anonymous", |memory| memory.anonymous);
+    let file_backed = memory("of that, file-backed", |memory| memory.file_backed);
+    parts.into_iter().flat_map(both).chain(anonymous).chain(file_backed).collect()
 }

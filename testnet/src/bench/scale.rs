@@ -12,23 +12,31 @@ use std::time::{Duration, Instant};
 use testnet::sim::crowd::{self, Costs};
 
 use super::cluster::Cluster;
-use super::gossip::{Crowd as _, Fault, Ours, on_loopback};
-use super::runtime::census::resident;
+use super::gossip::{Crowd as _, Fault, Loopback, Ours};
+use super::runtime::census::anonymous;
 use super::{ROUNDS_MIN, at, percentile};
 
+/// New members still exchange their logs and cards during this time.
+const STARTUP: Duration = Duration::from_secs(30);
+
 /// For so long idle agents are watched.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE: Duration = Duration::from_secs(20);
 
 /// Between two things that are timed.
 const REST: Duration = Duration::from_secs(2);
 
 /// So many agents on loopback.
 pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
+    Loopback::private(|loopback| measure(starling, nodes, loopback))
+}
+
+fn measure(starling: &Path, nodes: usize, loopback: Option<&Loopback>) -> io::Result<Costs> {
     let (mut ours, _) = Ours::start(Cluster::of(starling, nodes)?)?;
-    std::thread::sleep(IDLE / 2);
-    let (began, before) = (Instant::now(), on_loopback()?);
+    std::thread::sleep(STARTUP);
+    let traffic = || loopback.map(Loopback::traffic).transpose();
+    let (began, before) = (Instant::now(), traffic()?);
     let idle = ours.idle(IDLE)?;
-    let (after, seconds) = (on_loopback()?, began.elapsed().as_secs_f64() * nodes as f64);
+    let (counts, seconds) = (traffic()?.zip(before), began.elapsed().as_secs_f64() * nodes as f64);
     let mut median = |once: fn(&mut Ours) -> io::Result<Duration>| {
         let rested = |_| {
             std::thread::sleep(REST);
@@ -43,10 +51,10 @@ pub(crate) fn real(starling: &Path, nodes: usize) -> io::Result<Costs> {
         news_ms: median(Ours::spread_job)?,
         placement_ms: median(Ours::place)?,
         death_ms: median(|ours| ours.lose(Fault::Killed))?,
-        messages: Some((after.1 - before.1) as f64 / seconds),
-        bytes: Some((after.0 - before.0) as f64 / seconds),
+        messages: counts.map(|(after, before)| (after.1 - before.1) as f64 / seconds),
+        bytes: counts.map(|(after, before)| (after.0 - before.0) as f64 / seconds),
+        memory_mib: at(idle.mib(|memory| memory.anonymous), 50).unwrap_or_default(),
         cpu_ms: at(idle.cpu_ms, 50).unwrap_or_default(),
-        memory_mib: at(idle.memory_mib, 50).unwrap_or_default(),
     })
 }
 
@@ -73,7 +81,7 @@ pub(crate) fn simulated(nodes: usize, watches: bool) -> io::Result<Costs> {
 
 /// What that process does.
 pub(crate) fn simulate(nodes: usize, watches: bool) -> Costs {
-    crowd::run(nodes, watches, || resident(std::process::id()).unwrap_or(0))
+    crowd::run(nodes, watches, || anonymous(std::process::id()).unwrap_or(0))
 }
 
 /// `a` and `b` of the line with the least squares that does not fall, for nothing gets cheaper among

@@ -20,8 +20,9 @@ use testnet::sys::syncs::{Fault, Watch};
 use self::work::{Commits, JOBS, Year};
 use super::cluster::{Cluster, pid_in};
 use super::figures::{self, Figure, Must};
-use super::gossip::{Ours, cpu_ms, memory_mib, on_loopback};
+use super::gossip::{Loopback, Ours, Use, cpu_ms, memory};
 use super::place::Place;
+use super::runtime::census::Memory;
 use super::{Measured, at, peers, percentile};
 
 pub(crate) use self::work::{Work, run as work};
@@ -56,7 +57,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
     let mut figures = commits(options.rounds)?;
     figures.extend(writes::figures(options)?);
     figures.extend(news(&options.starling)?);
-    figures.extend(large(options)?);
+    figures.extend(Loopback::private(|loopback| large(options, loopback))?);
     figures.extend(old()?);
     let setting = "the state alone, and the shipped agent on loopback; the disk is the floor";
     Ok(figures::report("state", setting, options.rounds, &figures))
@@ -117,11 +118,11 @@ fn news(starling: &Path) -> io::Result<[Figure; 2]> {
     ])
 }
 
-fn large(options: &Options) -> io::Result<Vec<Figure>> {
+fn large(options: &Options, loopback: Option<&Loopback>) -> io::Result<Vec<Figure>> {
     eprintln!("{JOBS} jobs");
     let cluster = Cluster::of(&options.starling, 2)?;
     child::<()>("fill", &cluster.data(0), None)?;
-    let (mut starts, mut memory) = (Vec::new(), Vec::new());
+    let (mut starts, mut used) = (Vec::new(), Use::default());
     for round in 0..options.rounds {
         eprintln!("{JOBS} jobs, start {} of {}", round + 1, options.rounds);
         if round > 0 {
@@ -131,7 +132,7 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
         cluster.run(0, &["up"])?;
         starts.push(begun.elapsed());
         sleep(SETTLE);
-        memory.push(memory_mib(pid(&cluster, 0)?)?);
+        used.memory.push(memory(pid(&cluster, 0)?)?);
     }
     eprintln!("a second member hears of them, and both rest");
     let token = cluster.run(0, &["-q", "invite"])?;
@@ -154,22 +155,26 @@ fn large(options: &Options) -> io::Result<Vec<Figure>> {
     }
     let pids = [pid(&cluster, 0)?, pid(&cluster, 1)?];
     let work = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<Vec<_>>>();
-    let (before, bytes) = (work()?, on_loopback()?.0);
+    let traffic = || loopback.map(Loopback::traffic).transpose();
+    let (before, sent) = (work()?, traffic()?);
     sleep(IDLE);
-    let (after, bytes) = (work()?, on_loopback()?.0 - bytes);
+    let (after, bytes) = (work()?, traffic()?.zip(sent).map(|(now, then)| now.0 - then.0));
     let seconds = IDLE.as_secs_f64();
     let most = before.iter().zip(&after).map(|(a, b)| (b - a) / seconds).fold(0.0, f64::max);
     Ok(vec![
         Figure::timed("10,000 jobs, 100,000 facts: start to ready", &starts)
             .must(Must::Below(3000.0)),
-        Figure::of("its memory", "MiB", &memory).must(Must::Below(250.0)),
+        Figure::of("its memory", "MiB", &used.mib(Memory::total)).must(Must::Below(250.0)),
+        Figure::of("of that, anonymous", "MiB", &used.mib(|memory| memory.anonymous)),
+        Figure::of("of that, file-backed", "MiB", &used.mib(|memory| memory.file_backed)),
         Figure::new("its idle processor time in a second", "ms", Some(most))
             .must(Must::Below(10.0)),
         Figure::new(
             "its idle traffic with a neighbour in a second",
             "KiB",
-            Some(bytes as f64 / 1024.0 / seconds),
+            bytes.map(|bytes| bytes as f64 / 1024.0 / seconds),
         )
+        .note(if bytes.is_some() { "" } else { "counting it needs root" })
         .must(Must::Below(2.0)),
     ])
 }

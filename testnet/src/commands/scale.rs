@@ -24,7 +24,7 @@ const PARTS: [Part; 8] = [
     ("MESSAGES/s", "messages of an idle node in a second", KNOWS_ALL, |it| it.messages),
     ("KiB/s", "KiB of an idle node in a second", KNOWS_ALL, |it| Some(it.bytes? / 1024.0)),
     ("CPU ms/s", "processor time of an idle node, ms/s", KNOWS_ALL, |it| Some(it.cpu_ms)),
-    ("MiB", "memory of a node, MiB", KNOWS_ALL, |it| Some(it.memory_mib)),
+    ("MiB", "anonymous memory of a node, MiB", KNOWS_ALL, |it| Some(it.memory_mib)),
 ];
 
 /// `a + b × term(nodes)`, fitted to one kind of node.

@@ -3,6 +3,7 @@
 //!
 //! Must never leave its fabric behind, unless it is killed: `testnet down` removes it then.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -32,6 +33,12 @@ const OVERSUBSCRIBED: usize = 4;
 /// Agents have forgotten how late they were in the last trial by then.
 const RECOVERY: Duration = Duration::from_secs(30);
 
+/// Agents that start together on one machine saturate it, which is counted by itself.
+const STARTUP: Duration = Duration::from_secs(60);
+
+/// Verdicts about one node belong to one incident until none follows for this long.
+const INCIDENT_GAP_MS: u64 = 10_000;
+
 /// A fabric of this benchmark's.
 struct Ground(PathBuf);
 
@@ -58,7 +65,8 @@ pub(crate) fn run(starling: &Path, members: usize) -> io::Result<Measured> {
     let fabric = Fabric::open(&ground.0).map_err(io::Error::other)?;
     let burners = OVERSUBSCRIBED * std::thread::available_parallelism()?.get();
 
-    let mut all = Vec::from(trial(&fabric, "idle", IDLE)?);
+    let mut all = Vec::from(trial(&fabric, "after starting", STARTUP)?);
+    all.extend(trial(&fabric, "idle", IDLE)?);
     ground.order(&["link", "*", "*", "--loss", LOSS])?;
     all.extend(trial(&fabric, &format!("at {LOSS} % loss"), HARD)?);
     ground.order(&["link", "*", "*", "--loss", "0"])?;
@@ -80,20 +88,32 @@ fn said(socket: &Path, kind: &str, since: u64) -> io::Result<Vec<Value>> {
     Ok(all)
 }
 
-/// Counts how often any agent thought another one dead or lost, and how often only suspect.
+/// Counts an incident once, however many members report it.
+fn incidents(events: &[Value]) -> usize {
+    let verdicts =
+        events.iter().map(|event| (event["node"].as_str(), event["at"].as_u64().unwrap_or(0)));
+    let verdicts = Vec::from_iter(BTreeSet::from_iter(verdicts));
+    verdicts.chunk_by(|a, b| a.0 == b.0 && b.1 - a.1 < INCIDENT_GAP_MS).count()
+}
+
+/// Counts how often an agent was thought dead or lost, and how often suspect.
 fn trial(fabric: &Fabric, how: &str, lasts: Duration) -> io::Result<[Figure; 2]> {
     let (what, began) = (format!("in {} minutes {how}", lasts.as_secs() / 60), now_ms());
     eprintln!("counting false deaths {what}");
     sleep(lasts);
-    let (mut dead, mut suspect) = (0, 0);
+    let (mut dead, mut suspect) = (Vec::new(), Vec::new());
     for host in &fabric.hosts {
         let judged = said(&host.socket, "node-judged", began)?;
-        let count = |word: &str| judged.iter().filter(|it| it["opinion"] == word).count();
-        dead += count("dead") + said(&host.socket, "node-lost", began)?.len();
-        suspect += count("suspect");
+        let saying = |word: &'static str| {
+            judged.iter().filter(move |event| event["opinion"] == word).cloned()
+        };
+        dead.extend(saying("dead").chain(said(&host.socket, "node-lost", began)?));
+        suspect.extend(saying("suspect"));
     }
-    let figure = |kind, count| Figure::new(format!("{kind} {what}"), "", Some(count as f64));
-    Ok([figure("false deaths", dead).must(Must::AtMost(0.0)), figure("suspicions", suspect)])
+    let figure = |kind, events: &[Value]| {
+        Figure::new(format!("{kind} {what}"), "", Some(incidents(events) as f64))
+    };
+    Ok([figure("false deaths", &dead).must(Must::AtMost(0.0)), figure("suspicions", &suspect)])
 }
 
 fn cut_off(ground: &Ground, fabric: &Fabric) -> io::Result<Figure> {
@@ -111,4 +131,17 @@ fn cut_off(ground: &Ground, fabric: &Fabric) -> io::Result<Figure> {
     }
     let what = "a host is cut off, until all others know";
     Ok(Figure::new(what, "ms", Some((last - began) as f64)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn an_incident_counts_once_for_all_observers() {
+        let verdict = |(node, at): (&str, u64)| json!({"node": node, "at": at});
+        let verdicts = [("a", 5000), ("b", 1000), ("a", 1000), ("a", 1000), ("a", 60_000)];
+        assert_eq!(super::incidents(&verdicts.map(verdict)), 3);
+        assert_eq!(super::incidents(&[]), 0);
+    }
 }

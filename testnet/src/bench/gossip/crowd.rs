@@ -2,14 +2,16 @@
 
 use std::fs;
 use std::io;
-use std::process::Child;
+use std::panic::resume_unwind;
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use testnet::program::run_to_end;
 
-use crate::bench::runtime::census::{resident, work_ns};
+use crate::bench::runtime::census::{Memory, mib, work_ns};
 
 /// By then a crowd has forgotten how it met.
 const CAUGHT_UP: Duration = Duration::from_secs(10);
@@ -40,10 +42,14 @@ impl Drop for Agents {
 pub(in crate::bench) struct Use {
     /// Milliseconds of processor time in each second.
     pub(in crate::bench) cpu_ms: Vec<f64>,
-    /// Resident.
-    pub(in crate::bench) memory_mib: Vec<f64>,
-    /// The most that ever was.
-    pub(in crate::bench) peak_mib: Vec<f64>,
+    pub(in crate::bench) memory: Vec<Memory>,
+}
+
+impl Use {
+    /// One part of each agent's memory.
+    pub(in crate::bench) fn mib(&self, part: fn(Memory) -> u64) -> Vec<f64> {
+        self.memory.iter().map(|memory| mib(part(*memory))).collect()
+    }
 }
 
 /// Agents on this machine that know each other.
@@ -70,10 +76,8 @@ pub(in crate::bench) trait Crowd {
         sleep(during);
         let after: Vec<_> = processes.iter().map(|pid| cpu_ms(*pid)).collect::<io::Result<_>>()?;
         let cpu = before.iter().zip(&after).map(|(a, b)| (b - a) / during.as_secs_f64());
-        let memory: Vec<_> =
-            processes.iter().map(|pid| memory_mib(*pid)).collect::<io::Result<_>>()?;
-        let peak_mib = processes.iter().filter_map(|pid| peak_mib(*pid)).collect();
-        Ok(Use { cpu_ms: cpu.collect(), memory_mib: memory, peak_mib })
+        let memory = processes.iter().map(|pid| memory(*pid)).collect::<io::Result<_>>()?;
+        Ok(Use { cpu_ms: cpu.collect(), memory })
     }
 }
 
@@ -112,25 +116,37 @@ pub(in crate::bench) fn cpu_ms(pid: i32) -> io::Result<f64> {
     Ok(work_ns(&threads.collect::<Vec<u32>>()) as f64 / 1e6)
 }
 
-pub(in crate::bench) fn memory_mib(pid: i32) -> io::Result<f64> {
-    let bytes = resident(pid.unsigned_abs());
-    let bytes = bytes.ok_or_else(|| io::Error::other("its memory is not known"))?;
-    Ok(bytes as f64 / f64::from(1 << 20))
+pub(in crate::bench) fn memory(pid: i32) -> io::Result<Memory> {
+    Memory::of(pid.unsigned_abs()).ok_or_else(|| io::Error::other("its memory is not known"))
 }
 
-fn peak_mib(pid: i32) -> Option<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.split_whitespace().next()?.parse::<f64>().ok()? / 1024.0)
-}
+/// A loopback device that only one benchmark and its child processes use.
+pub(in crate::bench) struct Loopback(());
 
-/// Bytes and packets that this machine ever said to itself.
-pub(in crate::bench) fn on_loopback() -> io::Result<(u64, u64)> {
-    let devices = fs::read_to_string("/proc/net/dev")?;
-    let line = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
-    let mut counts = line.into_iter().flat_map(str::split_whitespace).flat_map(str::parse);
-    counts
-        .next()
-        .zip(counts.next())
-        .ok_or_else(|| io::Error::other("the loopback device counts nothing"))
+impl Loopback {
+    /// Runs `work` in a new network namespace. Without the privilege for one, it gets no device,
+    /// because the machine's own also counts other programs' traffic.
+    pub(in crate::bench) fn private<T: Send>(
+        work: impl FnOnce(Option<&Self>) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
+        let run = || {
+            if testnet::sys::enter_new_network().is_err() {
+                return work(None);
+            }
+            run_to_end(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+            work(Some(&Self(())))
+        };
+        thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Bytes and packets so far.
+    pub(in crate::bench) fn traffic(&self) -> io::Result<(u64, u64)> {
+        let devices = fs::read_to_string("/proc/thread-self/net/dev")?;
+        let line = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
+        let mut counts = line.into_iter().flat_map(str::split_whitespace).flat_map(str::parse);
+        counts
+            .next()
+            .zip(counts.next())
+            .ok_or_else(|| io::Error::other("the loopback device counts nothing"))
+    }
 }

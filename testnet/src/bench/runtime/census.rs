@@ -39,11 +39,43 @@ pub(crate) fn private_kib(pid: u32) -> io::Result<u64> {
     Ok(private.filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).sum())
 }
 
-/// Bytes of memory that a process holds.
-pub(crate) fn resident(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
+/// The resident memory of a process, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Memory {
+    /// Includes shared memory. Without swap, the kernel cannot reclaim it.
+    pub(crate) anonymous: u64,
+    /// Mostly code, which processes share and the kernel can read again.
+    pub(crate) file_backed: u64,
+    /// The highest sum of both.
+    pub(crate) peak: u64,
+}
+
+impl Memory {
+    pub(crate) fn of(pid: u32) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let bytes = |field: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(field))?;
+            line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
+        };
+        Some(Self {
+            anonymous: bytes("RssAnon:")? + bytes("RssShmem:")?,
+            file_backed: bytes("RssFile:")?,
+            peak: bytes("VmHWM:")?,
+        })
+    }
+
+    pub(crate) fn total(self) -> u64 {
+        self.anonymous + self.file_backed
+    }
+}
+
+pub(crate) fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
+/// Bytes of anonymous memory, which is the part that grows with a process's state.
+pub(crate) fn anonymous(pid: u32) -> Option<u64> {
+    Memory::of(pid).map(|memory| memory.anonymous)
 }
 
 /// How long these have run, in nanoseconds.

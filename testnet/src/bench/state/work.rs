@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::member::{Member, job, submit};
 use crate::bench::percentile;
-use crate::bench::runtime::census::resident;
+use crate::bench::runtime::census::anonymous;
 
 /// Commits that wait for each other, and those of a crowd.
 const ALONE: u64 = 200;
@@ -185,7 +185,7 @@ async fn year(data: &Path) -> io::Result<Year> {
         }
         let kib = |file| fs::metadata(data.join(file)).map(|it| it.blocks() / 2);
         disk.push(kib("journal.redb")? + kib("journal.tail")?);
-        memory.push(resident(std::process::id()).unwrap_or_default() / 1024);
+        memory.push(anonymous(std::process::id()).unwrap_or_default() / 1024);
     }
     member.end().await;
     let grown = |sizes: &[u64]| (sizes[0], sizes.iter().copied().max().unwrap_or_default());
