@@ -143,8 +143,10 @@ pub(crate) enum Command {
         Takes root. Exits with 1 if anything was violated. After Ctrl-C: testnet down.")]
     Chaos(Chaos),
     /// Have jobs, images and hosts come and go, and see whether anything grows
-    #[command(after_help = "Example:\n  testnet soak 15\n\n\
-        Plots target/testnet/soak.html. Exits with 1 if anything grew. After Ctrl-C: testnet down.")]
+    #[command(
+        after_help = "Examples:\n  testnet soak\n  testnet soak --deploys 40 --cron-runs 2000\n\n\
+        Plots target/testnet/soak.html. Exits with 1 if anything grew. After Ctrl-C: testnet down."
+    )]
     Soak(Soak),
     /// Run real applications and use them through their own clients
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet apps nginx postgres")]

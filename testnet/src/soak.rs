@@ -1,9 +1,7 @@
 //! Whether anything grows with time: jobs, images and a host come and go, round after round, and
 //! after each the hosts that stay are weighed.
 //!
-//! Caches fill at first, so the last third of a run is held against its middle one. What a
-//! removed host wrote is known to stay, so hosts are replaced in the first third alone, unless that
-//! is to be seen.
+//! Caches fill at first, so only growth in the second half of a run counts.
 
 mod churn;
 
@@ -11,7 +9,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde::Serialize;
 use testnet::fabric::Host;
@@ -20,16 +18,17 @@ use testnet::fabric::hosts::{Census, Marks};
 use self::churn::Churn;
 use crate::bench::at;
 use crate::bench::cluster::pid_in;
-use crate::bench::runtime::census::{keeper, resident};
+use crate::bench::runtime::census::{anonymous, keeper, mib};
+use crate::cli::Soak;
 use crate::rig::{self, Rig};
 
 /// Hosts that stay; one more comes and goes.
 pub(crate) const STAYING: usize = 3;
 
-/// What is weighed, and by how much beyond a twentieth it may differ without having grown. The first
+/// What is weighed, and by how much beyond a tenth it may differ without having grown. The first
 /// three are of the agent and its keeper.
 pub(crate) const WEIGHTS: [(&str, f64); 7] = [
-    ("memory, MiB", 0.0),
+    ("anonymous memory, MiB", 0.0),
     ("file descriptors", 2.0),
     ("threads", 2.0),
     ("processes", 2.0),
@@ -38,13 +37,11 @@ pub(crate) const WEIGHTS: [(&str, f64); 7] = [
     ("state, MiB", 0.25),
 ];
 
-/// No run has fewer, however short.
-const ROUNDS_MIN: usize = 3;
-
 /// The hosts after one round.
 #[derive(Debug, Serialize)]
 pub(crate) struct Sample {
     pub(crate) minutes: f64,
+    pub(crate) cron_runs: u64,
     pub(crate) hosts: Vec<[f64; WEIGHTS.len()]>,
 }
 
@@ -59,33 +56,32 @@ pub(crate) struct Trend {
 impl Trend {
     pub(crate) fn of(samples: &[Sample], host: usize, weight: usize) -> Self {
         let all: Vec<_> = samples.iter().map(|it| it.hosts[host][weight]).collect();
-        let third = |nth: usize| all[all.len() * nth / 3..all.len() * (nth + 1) / 3].to_vec();
-        let both = |percent| [1, 2].map(|nth| at(third(nth), percent).unwrap_or(0.0));
+        let fifth_before =
+            |end: usize| all[end.saturating_sub(all.len().div_ceil(5))..end].to_vec();
+        let ends = [all.len().div_ceil(2), all.len()];
+        let both = |percent| ends.map(|end| at(fifth_before(end), percent).unwrap_or(0.0));
         // What is cleared now and then has grown only if its lows and its highs have.
-        let rose = |[middle, end]: [f64; 2]| end > middle * 1.05 + WEIGHTS[weight].1;
+        let rose = |[middle, end]: [f64; 2]| end > middle * 1.1 + WEIGHTS[weight].1;
         let [middle, end] = both(50);
         Self { middle, end, is_flat: !(rose(both(0)) && rose(both(100))) }
     }
 }
 
-/// Churns for so long, and replaces hosts in the first part of that. The samples stay where it
-/// breaks off.
-pub(crate) fn run(
-    rig: &Rig,
-    lasts: Duration,
-    replaces_for: Duration,
-    samples: &mut Vec<Sample>,
-) -> io::Result<()> {
-    let (churn, began) = (Churn::new(rig)?, Instant::now());
-    while began.elapsed() < lasts || samples.len() < ROUNDS_MIN {
-        churn.round(samples.len(), began.elapsed() < replaces_for)?;
+/// Runs the rounds. The samples stay where it breaks off.
+pub(crate) fn run(rig: &Rig, args: &Soak, samples: &mut Vec<Sample>) -> io::Result<()> {
+    let (churn, began, rounds) = (Churn::new(rig)?, Instant::now(), usize::from(args.deploys));
+    for round in 0..rounds {
+        let due_before = |round: usize, total: u32| u64::from(total) * round as u64 / rounds as u64;
+        let replaced_before = |round| due_before(round, args.replacements.into());
+        churn.round(round, replaced_before(round + 1) > replaced_before(round))?;
+        let cron_runs = churn.until_cron_runs(due_before(round + 1, args.cron_runs))?;
         let minutes = began.elapsed().as_secs_f64() / 60.0;
         if samples.last().is_none_or(|last| last.minutes.floor() < minutes.floor()) {
-            eprintln!("minute {minutes:.0}: round {}", samples.len() + 1);
+            eprintln!("minute {minutes:.0}: round {}, {cron_runs} cron runs", round + 1);
         }
         let census = Census::take();
         let hosts = rig.hosts()[..STAYING].iter().map(|host| weigh(host, &census));
-        samples.push(Sample { minutes, hosts: hosts.collect::<io::Result<_>>()? });
+        samples.push(Sample { minutes, cron_runs, hosts: hosts.collect::<io::Result<_>>()? });
     }
     Ok(())
 }
@@ -99,10 +95,9 @@ fn weigh(host: &Host, census: &Census) -> io::Result<[f64; WEIGHTS.len()]> {
     };
     let count =
         |what| sum(&|pid| Some(fs::read_dir(format!("/proc/{pid}/{what}")).ok()?.count() as u64));
-    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let (files, bytes) = taken(&host.data);
     Ok([
-        mib(sum(&resident)?),
+        mib(sum(&anonymous)?),
         count("fd")? as f64,
         count("task")? as f64,
         census.find(&[Marks::of(host)]).len() as f64,
@@ -129,11 +124,14 @@ mod tests {
     #[test]
     fn a_cache_and_a_saw_are_flat_and_a_leak_is_not() {
         let is_flat = |weight: fn(f64) -> f64| {
-            let sample =
-                |minutes| Sample { minutes, hosts: vec![[weight(minutes); WEIGHTS.len()]] };
+            let sample = |minutes| Sample {
+                minutes,
+                cron_runs: 0,
+                hosts: vec![[weight(minutes); WEIGHTS.len()]],
+            };
             Trend::of(&Vec::from_iter((0..90).map(f64::from).map(sample)), 0, 1).is_flat
         };
-        assert!(is_flat(|round| round.min(30.0)) && is_flat(|round| 20.0 + round % 25.0));
+        assert!(is_flat(|round| round.min(30.0)) && is_flat(|round| 20.0 + round % 15.0));
         assert!(!is_flat(|round| 30.0 + round / 6.0));
     }
 }

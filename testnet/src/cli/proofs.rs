@@ -281,11 +281,15 @@ pub(crate) struct Chaos {
 
 #[derive(Debug, Args)]
 pub(crate) struct Soak {
-    /// For how long; in less than ten, caches may still be filling
-    pub(crate) minutes: u16,
-    /// Replace lost hosts to the end, not only in the first third. State and memory grow then
-    #[arg(long)]
-    pub(crate) replace: bool,
+    /// Rounds, each of which deploys a new image with a new secret
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u16).range(10..))]
+    pub(crate) deploys: u16,
+    /// Runs of schedules, spread over the rounds
+    #[arg(long, value_name = "N", default_value_t = 20_000)]
+    pub(crate) cron_runs: u32,
+    /// Hosts that are removed and replaced, at most one in each round
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub(crate) replacements: u16,
     /// The agent's binary [default: built with cargo]
     #[arg(long, value_name = "PATH")]
     pub(crate) starling: Option<PathBuf>,

@@ -1,7 +1,6 @@
-//! `testnet soak MINUTES`: what each host weighed, as a table and as a page of plots.
+//! `testnet soak`: what each host weighed, as a table and as a page of plots.
 
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::json;
 use testnet::complaint::Complaint;
@@ -18,9 +17,8 @@ pub(crate) fn run(dir: &Path, args: &Soak) -> Result<Report, Complaint> {
         dir,
         &Up { hosts: STAYING + 1, starling: args.starling.clone(), ..Up::default() },
     )?;
-    let (lasts, mut samples) = (Duration::from_secs(u64::from(args.minutes) * 60), Vec::new());
-    let replaces_for = if args.replace { lasts } else { lasts / 3 };
-    let mut broken = soak::run(&rig, lasts, replaces_for, &mut samples).err().map(|error| {
+    let mut samples = Vec::new();
+    let mut broken = soak::run(&rig, args, &mut samples).err().map(|error| {
         let hint = "`starling doctor` says whether containers run here";
         Complaint::caused(format!("round {} broke off", samples.len() + 1), &error, hint)
     });
@@ -38,16 +36,13 @@ pub(crate) fn run(dir: &Path, args: &Soak) -> Result<Report, Complaint> {
         trends.insert(name.to_owned(), json!(all));
         grown.extend((!is_flat).then_some(name));
     }
-    let (rounds, until) = (samples.len(), replaces_for.as_secs() / 60);
-    let mut text = format!(
-        "{rounds} rounds; lost hosts were replaced until minute {until}\n{}",
-        columns(&rows)
-    );
+    let (rounds, cron_runs) = (samples.len(), samples.last().map_or(0, |last| last.cron_runs));
+    let mut text = format!("{rounds} deploys and {cron_runs} cron runs\n{}", columns(&rows));
     text.extend(broken.iter().map(|complaint| format!("{complaint}\n")));
     let plots: Vec<_> = (0..WEIGHTS.len()).map(|weight| plot(&samples, weight)).collect();
     let page = keep("soak.html", &plot::page("Starling under churn", &plots, &text))?;
     let json = json!({
-        "rounds": rounds, "trends": trends, "grown": grown, "page": page,
+        "rounds": rounds, "cron_runs": cron_runs, "trends": trends, "grown": grown, "page": page,
         "error": broken.as_ref().map(Complaint::to_string),
     });
     let report = Report::new(format!("{text}plotted in {}", page.display()), json);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use testnet::fabric::Host;
@@ -22,6 +23,10 @@ const LOST_EVERY: usize = 5;
 /// Of each round's service: one for each host.
 const COPIES: usize = STAYING + 1;
 
+/// Each fires every second, and appends one byte to [`CRON_RUNS`].
+const SCHEDULES: usize = 6;
+const CRON_RUNS: &str = "cron-runs";
+
 pub(super) struct Churn<'a> {
     rig: &'a Rig,
     place: Place,
@@ -32,7 +37,25 @@ impl<'a> Churn<'a> {
         let place = Place::make("soak")?;
         Tiny::Noop.write(&place.path().join("noop"))?;
         Tiny::Sleeper.write(&place.path().join("sleeper"))?;
+        let runs = place.path().join(CRON_RUNS);
+        fs::File::create(&runs)?.set_permissions(fs::Permissions::from_mode(0o666))?;
+        for number in 0..SCHEDULES {
+            let name = format!("--name=cron-{number}");
+            let script = ["sh", "-c", r#"echo >>"$0""#, &runs.to_string_lossy()];
+            let flags = [&name, "--cron=* * * * * *", "--exec", "--"];
+            rig.run(&rig.hosts()[number % STAYING], "run", &[flags, script].concat())?;
+        }
         Ok(Self { rig, place })
+    }
+
+    /// Waits for at least so many runs in all, and returns their number.
+    pub(super) fn until_cron_runs(&self, wanted: u64) -> io::Result<u64> {
+        let file = self.place.path().join(CRON_RUNS);
+        let runs = || fs::metadata(&file).map_or(0, |file| file.len());
+        while let Some(before) = Some(runs()).filter(|runs| *runs < wanted) {
+            rig::until("a schedule runs", || runs() > before)?;
+        }
+        Ok(runs())
     }
 
     /// Where it `replaces`, a lost host never comes back: it is removed, and a new one joins.
@@ -43,19 +66,28 @@ impl<'a> Churn<'a> {
             self.rig.run(host, verb, &words.split(' ').collect::<Vec<_>>())
         };
         self.import(host, round)?;
-        ask(
-            "run",
-            "-d --name web-# --replicas 2 --stop-timeout 0 --update-monitor 0 soak:# /sleeper",
+        let value = self.place.path().join("value");
+        fs::write(&value, format!("secret {round}"))?;
+        self.rig.run(
+            host,
+            "secret",
+            &["create", &format!("key-{round}"), &value.to_string_lossy()],
         )?;
+        let flags = "--replicas 2 --stop-timeout 0 --update-monitor 0 --secret key-#";
+        ask("run", &format!("-d --name web-# {flags} soak:# /sleeper"))?;
         ask("run", "--name boxes-# --array 4 soak:# /noop")?;
         ask("run", "--name sum-# --array 16 --exec -- seq 1000")?;
         ask("update", "web-# -e ROUND=#")?;
         ask("scale", &format!("web-#={COPIES}"))?;
         self.turn_over(host, round, replaces)?;
         ask("rm", "web-# boxes-# sum-#")?;
-        // Until the last host has heard that nothing needs it.
-        let remove = || ask("image", "rm soak:#").map(drop);
-        rig::until("an image can be removed", || remove().is_ok()).or_else(|_late| remove())
+        // Until the last host has heard that nothing needs them.
+        [("secret", "rm key-#"), ("image", "rm soak:#")].into_iter().try_for_each(
+            |(verb, words)| {
+                let remove = || ask(verb, words).map(drop);
+                rig::until(words, || remove().is_ok()).or_else(|_late| remove())
+            },
+        )
     }
 
     /// An image that no host has seen.
@@ -78,7 +110,7 @@ impl<'a> Churn<'a> {
         let host = &self.rig.hosts()[STAYING];
         let (agent, inviter) = (self.rig.agent(host)?, self.rig.agent(by)?);
         let node = rig::get(host, "/v1/status")?["node"].take();
-        let is_lost = round.is_multiple_of(LOST_EVERY);
+        let is_lost = replaces || round.is_multiple_of(LOST_EVERY);
         if is_lost {
             hosts::kill(&[Marks::of(host)]).map_err(io::Error::other)?;
             let seen = |path: &str| rig::get(by, path).unwrap_or_default();
@@ -89,7 +121,7 @@ impl<'a> Churn<'a> {
         } else {
             self.rig.run(host, "down", &[])?;
         }
-        if is_lost && replaces {
+        if replaces {
             self.rig.run(by, "node", &["rm", "--force", node.as_str().unwrap_or_default()])?;
             // It clears away what its tasks left in this machine's kernel.
             agent.up().and_then(|()| agent.down()).map_err(io::Error::other)?;
