@@ -209,6 +209,18 @@ def test_primary_with_full_disk_hands_over(cluster, reserve):
         service.expect_on(roles.replica)
 
 
+def test_primary_too_full_to_learn_of_a_job_hands_over(cluster):
+    roles, service = Volume(cluster).create(cluster.first), Service()
+    roles.primary.cli("down")
+    os.truncate(roles.primary.path(roles.primary.data / "journal.reserve"), 3 * MIB)
+    with disk_filled(roles.primary):
+        roles.primary.up()
+        flags = ["-d", "--name", service.name, "--replicas=1", "-v", "data:/data"]
+        # It may report that no node accepts the task.
+        roles.replica.cli(*RUN, *flags, BUSYBOX, *daemon(), check=False)
+        service.expect_on(roles.replica)
+
+
 @pytest.mark.parametrize("needs_space", ["program", "image"])
 def test_primary_too_full_for_its_task_hands_over(cluster, needs_space):
     """The agent has space for its journal. With 16 MiB free, the node also accepts work."""

@@ -67,13 +67,14 @@ impl FullDisk {
         let all_are = |health| tasks.iter().all(|task| *task == health);
         let is_blocked = match usage {
             Usage::Low => false,
-            Usage::Filling => all_are(TaskHealth::CannotStart),
+            // It may not be storing its peers' records, and then never learns of a new job.
+            Usage::Full if tasks.is_empty() => role == Role::Primary && !self.was_full_as_replica,
+            Usage::Filling => !tasks.is_empty() && all_are(TaskHealth::CannotStart),
             Usage::Full if self.was_full_as_replica => !tasks.contains(&TaskHealth::Running),
             Usage::Full => !all_are(TaskHealth::Running),
         };
         // A handover first stops the tasks, which must not cancel it.
-        self.blocks_tasks =
-            (is_blocked && !tasks.is_empty()) || (self.blocks_tasks && role == Role::HandingOver);
+        self.blocks_tasks = is_blocked || (self.blocks_tasks && role == Role::HandingOver);
         self.blocks_tasks
     }
 }
@@ -86,15 +87,17 @@ mod tests {
     #[test]
     fn a_primary_hands_over_only_when_that_can_help() {
         let mut disk = FullDisk::default();
-        let steps: [(_, _, &[_], _); 12] = [
+        let steps: [(_, _, &[_], _); 14] = [
             (Role::Primary, Usage::Low, &[CannotStart], false),
             (Role::Primary, Usage::Filling, &[Failing], false),
             (Role::Primary, Usage::Filling, &[CannotStart], true),
             (Role::Primary, Usage::Filling, &[], false),
+            (Role::Primary, Usage::Full, &[], true),
             (Role::Primary, Usage::Full, &[Running], false),
             (Role::Primary, Usage::Full, &[Running, Failing], true),
             (Role::HandingOver, Usage::Low, &[], true),
             (Role::Replica, Usage::Full, &[], false),
+            (Role::Primary, Usage::Full, &[], false),
             (Role::Primary, Usage::Full, &[Running, Failing], false),
             (Role::Primary, Usage::Full, &[Failing], true),
             (Role::Primary, Usage::Low, &[Running], false),
