@@ -58,6 +58,8 @@ def test_three_nodes_under_load(cluster, releases, capsys):
 
     web, holder = web_pids(), only_holder(hosts)
     assert all(web)
+    # The database must restart in place, although its node would decline it as new work.
+    n1.cli("node", "cordon", n2.name)
     with clients([database], hosts), requesting(targets) as failures:
         database.wait_for_commit()
         with downloading(cluster), pauses(database) as gaps:
@@ -70,6 +72,7 @@ def test_three_nodes_under_load(cluster, releases, capsys):
     with capsys.disabled():
         print(f"\nthe database's longest pause: {max(gaps):.1f} s")
     assert failures == []
+    n1.cli("node", "uncordon", n2.name)
     assert web_pids() == web
     assert n1.cli("exec", database.name, "cat", "/data/starts").stdout.split() == ["started"] * 2
     expect_build(hosts, releases.new)

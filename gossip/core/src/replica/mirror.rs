@@ -89,6 +89,9 @@ pub struct MirrorCopy {
     pub is_mounted: bool,
     /// Its lease has lapsed, so its I/O waits and its tasks are paused.
     pub is_held: bool,
+    /// Its primary is unmounting it only to mount it again, so its tasks restart in place.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_remounting: bool,
     pub damage: Damage,
     /// The rest is set on the primary. This is the size of the file system.
     pub size: u64,

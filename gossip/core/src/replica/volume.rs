@@ -196,6 +196,10 @@ impl VolumeCopy {
             && self.mirror.as_ref().is_none_or(|mirror| mirror.is_mounted)
     }
 
+    pub fn is_remounting(&self) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.is_remounting)
+    }
+
     /// Takes the fingerprint of its directory, or why that failed its check. True if that is news.
     pub fn note_check(&mut self, result: Result<u64, Missing>) -> bool {
         let before = (self.on_disk, self.missing);

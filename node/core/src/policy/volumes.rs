@@ -255,17 +255,36 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
     })
 }
 
-/// Whether an allocation of this node must stop, because a copy that it uses is in the last phase
-/// of a move, was abandoned or is missing.
-pub(crate) fn is_withdrawn(cluster: &Cluster, it: &Allocation) -> bool {
-    let spec = cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it));
-    let volumes = spec.map(|spec| Volume::of_slot(cluster, spec, &it.id.slot)).unwrap_or_default();
-    volumes.iter().any(|volume| match volume.local_copy() {
+/// Why an allocation of this node cannot use one of its volumes. The greatest of several counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Withdrawal {
+    /// The volume returns on this node, and the task mounts none of it. It cannot start meanwhile.
+    Paused,
+    /// The volume returns on this node. The allocation keeps its capacity, and its task restarts.
+    Remounted,
+    /// The copy is in the last phase of a move, was abandoned or is missing.
+    Ended,
+}
+
+pub(crate) fn withdrawal(cluster: &Cluster, it: &Allocation) -> Option<Withdrawal> {
+    let spec = cluster.state().spec(&it.generation.spec).filter(|it| has_volumes(it))?;
+    let is_withdrawn = |volume: &&Volume<'_>| match volume.local_copy() {
         own if volume.mirror.is_some() => own.is_none_or(|own| !own.copy.is_usable()),
         Some(own) if own.copy.missing.is_some() || own.copy.converting => true,
         Some(own) => matches!(own.copy.state, CopyState::Frozen(_) | CopyState::HandedOver(_)),
         None => volume.copies.iter().any(|it| it.holder == cluster.me()),
-    })
+    };
+    let kind = |volume: &Volume<'_>| match volume.leading() {
+        Some(own) if own.holder == cluster.me() && own.copy.is_remounting() => {
+            if spec.mounts_volume(&spec.namespace, volume.name()) {
+                Withdrawal::Remounted
+            } else {
+                Withdrawal::Paused
+            }
+        }
+        _ => Withdrawal::Ended,
+    };
+    Volume::of_slot(cluster, spec, &it.id.slot).iter().filter(is_withdrawn).map(kind).max()
 }
 
 /// Describes a missing copy, with the commands that resolve it.

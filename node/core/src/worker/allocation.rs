@@ -197,7 +197,7 @@ pub struct Allocation {
     pub joined: Option<(AllocationId, u32)>,
     /// Its task was told to end, for that network is none any more.
     pub parted: bool,
-    /// A user asked to restart its task, so that its end is no failure.
+    /// A user or a remount asked to restart its task, so that its end is no failure.
     pub is_restarting: bool,
     /// It is known that none of its earlier starts was ready, and that none failed.
     pub unproven: bool,
@@ -229,6 +229,11 @@ impl Allocation {
     /// Whether a task of it may exist on this machine.
     pub fn has_task(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Running(_))
+    }
+
+    /// The same for any container of its pod.
+    pub fn has_processes(&self) -> bool {
+        self.has_task() || self.pod.as_ref().is_some_and(|pod| pod.has_tasks())
     }
 
     /// How long its task may take to end once it was told to, in milliseconds.
@@ -342,7 +347,7 @@ impl Allocation {
         // By an earlier start of the agent, or because the host is shut down.
         let stopped = (*end == TaskEnd::Stopped).then(|| lost("stopped before it finished"));
         let restarted = std::mem::take(&mut self.is_restarting).then(|| lost(RESTARTED));
-        unheard.or(parted).or(restarted).or(stopped)
+        unheard.or(restarted).or(parted).or(stopped)
     }
 
     /// The end that its outcome records, given how the task went.

@@ -141,7 +141,10 @@ impl MountSpec {
 
     /// Whether it binds a path that ties the container to no node.
     pub fn is_on_every_node(&self) -> bool {
-        matches!(self, Self::Bind { source, read_only, .. } if source == "/dev/null" || (*read_only && (TIME_ZONE_FILES.contains(&source.as_str()) || source.starts_with("/usr/share/zoneinfo"))))
+        let Self::Bind { source, read_only, .. } = self else { return false };
+        let is_time_zone =
+            TIME_ZONE_FILES.contains(&source.as_str()) || source.starts_with("/usr/share/zoneinfo");
+        source == "/dev/null" || (*read_only && is_time_zone)
     }
 
     /// Whether it is a volume without a name.

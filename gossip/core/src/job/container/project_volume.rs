@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BadContainer, ContainerSpec, MountOptions, MountSpec, PARTS_MAX};
+use crate::spec::JobSpec;
 
 /// The container runs on the node of this volume, even if it mounts none of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,15 @@ impl ProjectVolume {
             crate::object_ref::check_object_name(&self.name).is_err().then_some(&self.name);
         let bad = bad_name.or(self.paths.values().find(|path| !Self::is_valid_path(path)));
         bad.map_or(Ok(()), |name| Err(BadContainer::Volume { name: name.clone() }))
+    }
+}
+
+impl JobSpec {
+    /// False for a job that only runs on the node of its project's volume.
+    pub fn mounts_volume(&self, namespace: &str, volume: &str) -> bool {
+        let mut mounts = self.groups.iter().flat_map(|group| group.mounts());
+        self.namespace == namespace
+            && mounts.any(|mount| matches!(mount, MountSpec::Volume { name, .. } if name == volume))
     }
 }
 

@@ -12,6 +12,7 @@ use gossip_core::condition::NodeCondition;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::moment::WallTime;
+use gossip_core::spec::JobSpec;
 use gossip_core::volume::{OnDisk, VolumeCopy};
 use mirror::{Client, Goal, Record, Term, VolumePlan, VolumeStatus, mounts};
 use starling_core::Core;
@@ -59,7 +60,7 @@ impl Facts {
         mirror: &Mirror,
         failing: &BTreeSet<NodeId>,
     ) -> Self {
-        let names_it = |spec: &gossip_core::spec::JobSpec| {
+        let names_it = |spec: &JobSpec| {
             spec.namespace == mirror.namespace
                 && spec
                     .groups
@@ -68,10 +69,15 @@ impl Facts {
                     .any(|(name, _)| name == mirror.name)
         };
         let is_named = core.state().mirror_named(&mirror.namespace, &mirror.name) == Some(mirror);
-        let users = core.allocations().values().filter(|own| {
-            is_named && core.state().spec(&own.claim.generation.spec).is_some_and(names_it)
-        });
         let key = directory(mirror.id);
+        let is_remounting = core.volume_copies().get(&key).is_some_and(VolumeCopy::is_remounting);
+        let mounts_it = |spec: &JobSpec| spec.mounts_volume(&mirror.namespace, &mirror.name);
+        let users = core.allocations().values().filter(|own| {
+            // The others keep their allocations, and must not hold up the unmount.
+            let holds_it = |spec| !is_remounting || (mounts_it(spec) && own.has_processes());
+            let spec = core.state().spec(&own.claim.generation.spec);
+            is_named && spec.is_some_and(|spec| names_it(spec) && holds_it(spec))
+        });
         let replicas = core.state().nodes().filter(|(node, card)| {
             let copy = card.volumes.get(&key).filter(|_| **node != core.me());
             copy.is_some_and(|copy| copy.error.is_none() || core.is_lost(node))
@@ -87,7 +93,9 @@ impl Facts {
             stated: core.volume_copies().get(&key).cloned(),
             placement: core.mirror_placement(mirror, failing),
             has_last_run: users.clone().any(|own| {
-                core.state().spec(&own.claim.generation.spec).is_some_and(|spec| spec.runs_once())
+                core.state()
+                    .spec(&own.claim.generation.spec)
+                    .is_some_and(|spec| spec.runs_once() && mounts_it(spec))
             }),
             health: health.chain(refuses_task.then_some(TaskHealth::CannotStart)).collect(),
             refuses_task,
@@ -219,7 +227,13 @@ impl Local {
         let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
         report.is_mounted =
             is_up && successor.is_none() && offline_growth.is_none() && !facts.must_unmount;
-
+        let is_planned = offline_growth.is_some() || facts.must_unmount;
+        report.is_remounting = !report.is_mounted
+            && report.primary == Some(me)
+            && successor.is_none()
+            && facts
+                .report()
+                .is_some_and(|stated| stated.is_remounting || (stated.is_mounted && is_planned));
         report.is_held = is_up && !status.may_serve;
         self.tasks.update(agent, &facts.users);
         // A paused task whose volume has moved must not run again before it is killed.

@@ -12,7 +12,7 @@ use crate::effect::{Effect, Now};
 use crate::event::What;
 use crate::outbox::Outbox;
 use crate::policy::volumes::records::TaskEvent;
-use crate::worker::allocation::Phase;
+use crate::worker::allocation::{Allocation, Phase};
 use crate::worker::footprint::Footprint;
 use crate::worker::frameworks::slot;
 use crate::worker::ledger::{AllocationId, Hold};
@@ -48,6 +48,25 @@ impl Allocations {
             out.push(Effect::Stop { id: id.clone(), grace_ms: own.grace_ms() });
         } else if let Phase::Waiting(until) = &mut own.phase {
             *until = now.moment;
+        }
+    }
+
+    /// The same with all containers of a pod. Repeating it changes nothing.
+    pub(super) fn restart_all_parts(
+        &mut self,
+        cx: &mut AllocationsContext<'_>,
+        now: Now,
+        id: &AllocationId,
+        out: &mut Outbox,
+    ) {
+        let is_untold =
+            |own: &Allocation| own.has_task() && own.over.is_none() && !own.is_restarting;
+        if self.by_id.get(id).is_some_and(is_untold) {
+            self.restart(now, id, out);
+        }
+        if let Some(pod) = self.pod_mut(id).filter(|pod| !pod.is_stopping()) {
+            pod.stop();
+            self.step_pod(cx, now, id, out);
         }
     }
 

@@ -31,6 +31,7 @@ use crate::worker::bidding::Called;
 use crate::worker::ledger::AllocationId;
 use crate::worker::sidecar::Sidecar;
 
+use crate::policy::volumes::Withdrawal;
 use crate::policy::volumes::records::TaskEvent;
 
 /// What an award brings: its name here, the claim to it, and what runs.
@@ -218,12 +219,16 @@ impl Allocations {
         if it.stop.is_some() {
             return self.finish(cx, now, id, TaskEnd::Stopped, out);
         }
-        if volumes::is_withdrawn(cx.cluster, it) {
-            self.by_id
-                .get_mut(id)
-                .into_iter()
-                .for_each(|it| it.stop = Some(Cause::VolumeWithdrawn));
-            return self.finish(cx, now, id, TaskEnd::Stopped, out);
+        match volumes::withdrawal(cx.cluster, it) {
+            Some(Withdrawal::Ended) => {
+                self.by_id
+                    .get_mut(id)
+                    .into_iter()
+                    .for_each(|it| it.stop = Some(Cause::VolumeWithdrawn));
+                return self.finish(cx, now, id, TaskEnd::Stopped, out);
+            }
+            Some(Withdrawal::Paused | Withdrawal::Remounted) => return self.delay_launch(now, id),
+            None => {}
         }
         if self.waits_for_gang(cx, now, id, out) {
             return;
@@ -231,7 +236,7 @@ impl Allocations {
         let joins = match self.joins(cx.cluster, id) {
             Joins::Nobody => None,
             Joins::Start(other, start) => Some((other, start)),
-            Joins::Later(_) => return self.wait_for_network(now, id),
+            Joins::Later(_) => return self.delay_launch(now, id),
             Joins::Parted => return self.follow_network(cx, now, id, out),
         };
         let Some(it) = self.by_id.get_mut(id) else { return };
@@ -287,7 +292,7 @@ impl Allocations {
         cx.bidding.clear_backoff(&id.slot, &it.generation);
         use_volumes(now, cx.cluster.state().spec(&it.generation.spec), id, TaskEvent::Ran, out);
         let grace_ms = it.grace_ms();
-        if it.stop.is_some() {
+        if it.stop.is_some() || it.is_restarting {
             // No claim is written any more: this node may have claimed the slot anew meanwhile.
             return out
                 .extend((!it.is_hosted()).then(|| Effect::Stop { id: id.clone(), grace_ms }));

@@ -123,8 +123,8 @@ impl Allocations {
         others.any(|other| volumes::keeps(cluster, &other.claim.slot, &other.generation))
     }
 
-    /// A task waits for the other one, which is here and does not run.
-    pub(super) fn wait_for_network(&mut self, now: Now, id: &AllocationId) {
+    /// A task waits for something of this node, such as the task whose network it joins.
+    pub(super) fn delay_launch(&mut self, now: Now, id: &AllocationId) {
         if let Some(it) = self.by_id.get_mut(id) {
             it.phase = Phase::Waiting(now.moment + LOOK_EVERY);
         }

@@ -22,6 +22,7 @@ use crate::event::What;
 use crate::outbox::Outbox;
 use crate::policy::promise::{READY_BY, READY_WITH_FILES_BY};
 use crate::policy::rollout::Roll;
+use crate::policy::volumes::Withdrawal;
 use crate::policy::{job_status, replacement, surge, volumes};
 use crate::worker::allocation::{Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
@@ -61,13 +62,16 @@ impl Allocations {
             if roll.as_ref().is_some_and(|roll| surge::is_needed(cx.cluster, &it.claim, roll)) {
                 continue;
             }
+            let withdrawal = volumes::withdrawal(cx.cluster, it);
             if is_overdue
                 || is_not_meant(cx.cluster, it)
                 || !cx.cluster.state().is_wanted(&id.slot, &it.generation)
             {
                 self.stop(cx, now, &id, Cause::Unwanted, out);
-            } else if volumes::is_withdrawn(cx.cluster, it) {
+            } else if withdrawal == Some(Withdrawal::Ended) {
                 self.stop(cx, now, &id, Cause::VolumeWithdrawn, out);
+            } else if withdrawal == Some(Withdrawal::Remounted) {
+                self.restart_all_parts(cx, now, &id, out);
             } else if is_late {
                 self.stop(cx, now, &id, Cause::Superseded, out);
             } else if let Some(better) = better_claim(cx.cluster, it) {
@@ -278,10 +282,7 @@ impl Allocations {
             .spec(&it.generation.spec)
             .is_some_and(|spec| spec.labels.contains_key(UID_LABEL));
         // The other containers of a pod may run while its first one waits for a restart.
-        if is_pod
-            && it.stop.is_none()
-            && (it.has_task() || it.pod.as_ref().is_some_and(|pod| pod.has_tasks()))
-        {
+        if is_pod && it.stop.is_none() && it.has_processes() {
             let created = it.claim.pod_times.as_ref().map_or(it.claim.since, |times| times.created);
             it.claim.pod_times = Some(PodTimes { created, terminating: Some(now.wall) }.into());
             out.append(vec![Entry::Fact(Record::Claim(it.claim.clone()))]);
