@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -247,7 +248,13 @@ def test_containers_outlive_the_agent(cluster: Cluster) -> None:
     host, client = cluster.hosts[0], clients(cluster)[0]
     client.cli("run", "-d", "--name", "steady", BUSYBOX, *daemon("echo started"))
     client.cli("create", "--name", "later", BUSYBOX, "echo", "late")
-    host.cli("down")
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(client.cli, "wait", "steady", check=False)
+        # The client prints nothing when it has connected.
+        time.sleep(1)
+        host.cli("down")
+        expect("the exit code that `wait` prints", waiting.result().stdout, "")
+        expect("whether `wait` fails", waiting.result().returncode != 0, True)
     host.up()
     eventually("the running container", partial(state, client, "steady"), ("running", 0))
     eventually("its log", partial(client.output, "logs", "steady"), "started")

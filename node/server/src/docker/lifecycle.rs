@@ -102,18 +102,13 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
             let will_restart = backoff(now).is_some() && backoff(now) != backoff(&it);
             condition != "removed" && (has_ended || will_restart)
         };
-        let result = match call
-            .service
-            .watch_container(&call.principal, &it, is_reached)
-            .await
-            .map_err(Refusal::from)
-        {
-            Ok(Some(_)) => json!({ "StatusCode": last_code }),
-            Ok(None) => json!({ "StatusCode": console.exit_code().unwrap_or(last_code) }),
-            Err(Refusal(_, message)) => {
-                json!({ "StatusCode": 125, "Error": { "Message": message } })
-            }
-        };
+        // It fails only when the agent stops. The container may still run, and `docker wait` would
+        // take any answer for its exit code.
+        let result =
+            match call.service.watch_container(&call.principal, &it, is_reached).await.ok()? {
+                Some(_) => json!({ "StatusCode": last_code }),
+                None => json!({ "StatusCode": console.exit_code().unwrap_or(last_code) }),
+            };
         // Clients take the answer to mean that they have all output.
         let _late = tokio::time::timeout(OUTPUT_WITHIN, console.started.closed()).await;
         send_line(&to, &result).await
