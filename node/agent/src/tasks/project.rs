@@ -39,7 +39,7 @@ fn patience(core: &Core, now: WallTime, spec: &JobSpec) -> Option<Duration> {
     let (state, (project, _)) =
         (core.state(), spec.project_service().filter(|_| spec.wants_failover())?);
     let wanted = Condition::of_label(spec.labels.get(DEPENDS_ON_LABEL)?);
-    let awaited = state.jobs().filter(|(_, intent)| intent.is_live()).filter_map(|(job, _)| {
+    let awaited = state.unfinished_jobs().filter_map(|(job, _)| {
         let (_, other) = state
             .spec_of(job)
             .filter(|(_, other)| other.namespace == spec.namespace && other.schedule.is_none())?;

@@ -60,7 +60,8 @@ pub(crate) fn call_width(
         other.namespace == spec.namespace
             && other.groups.iter().any(|it| new.iter().any(|new| copies::names(it, new.name())))
     };
-    let mut others = state.jobs().filter(|(other, intent)| *other != job && intent.is_live());
+    let mut others =
+        state.relevant_jobs().filter(|(other, intent)| *other != job && intent.is_live());
     if others.any(|(it, _)| state.spec_of(it).is_some_and(|(_, of)| shares(of)) && goes_first(it)) {
         return 0;
     }
