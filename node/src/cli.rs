@@ -246,7 +246,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
             let local = Door::Unix(places.socket_to_ask().to_owned());
             match (saved.map(|name| Door::remote(Some(&name), None)), command) {
                 (door, Command::Node { command: Some(node::NodeCommand::Add(args)) }) => {
-                    let has_agent = is_named || context.is_some() || places.is_node();
+                    let has_agent = is_named || context.is_some() || places.is_member();
                     block_on(node::add::run(*args, door.or(has_agent.then_some(local)), out))
                 }
                 (Some(door), command) => block_on(ask_remote(command, door, out)),

@@ -133,6 +133,9 @@ pub struct OverlayView {
     /// Why this node takes no part, if so.
     pub unavailable: Option<String>,
     pub peers: Vec<PeerView>,
+    /// The members whose tunnel has started, while no container needs a connection to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub idle_peers: Vec<String>,
     pub warnings: Vec<String>,
 }
 

@@ -96,12 +96,12 @@ pub(crate) fn default(is_node: bool) -> Option<String> {
     }
 }
 
-pub(crate) fn all() -> Result<BTreeMap<String, Context>, Complaint> {
+pub(crate) fn all() -> Result<BTreeMap<String, Result<Context, Complaint>>, Complaint> {
     let directory = directory()?;
     let files = fs::read_dir(directory.join(SAVED)).into_iter().flatten().flatten();
     let names =
         files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
-    names.chain(unmoved(&directory)).map(|name| Ok((name.clone(), load(Some(&name))?))).collect()
+    Ok(names.chain(unmoved(&directory)).map(|name| (name.clone(), load(Some(&name)))).collect())
 }
 
 /// Refuses a name that is invalid, or that has the key of another cluster. `None` is a new cluster.
@@ -170,7 +170,8 @@ pub(crate) fn remove(name: &str) -> Result<(), Complaint> {
 
 /// Makes later commands try this endpoint first.
 pub(super) fn prefer(url: &String) -> Result<(), Complaint> {
-    for (name, mut context) in all()? {
+    for (name, context) in all()? {
+        let Ok(mut context) = context else { continue };
         if let Context::Endpoints { endpoints, .. } = &mut context
             && endpoints.urls.contains(url)
         {

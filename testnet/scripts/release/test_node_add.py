@@ -1,6 +1,7 @@
 """`node add` and remote contexts, with OpenSSH and sudo on hosts that have nothing else."""
 
 import re
+import shlex
 import shutil
 from contextlib import contextmanager
 from dataclasses import replace
@@ -161,3 +162,22 @@ def test_contexts_follow_their_cluster_and_their_token(starling):
         assert laptop.error("node", "add", second.login) == "removed"
         laptop.cli("node", "add", second.login, "--", "--new")
         assert len(colleague.json("node", "ls")["items"]) == 2
+
+
+@pytest.mark.breadth
+def test_a_cluster_without_containers_takes_new_and_stopped_hosts(starling):
+    with bare_hosts(starling, 3) as (laptop, (first, second, third)):
+        laptop.cli("node", "add", first.login, second.login)
+        laptop.cli("network", "address", "add", ADDRESS)
+        for host in (first, second):
+            wait_until("the idle tunnel", lambda host=host: host.read("overlay").get("idle_peers"))
+        assert laptop.error("node", "add", third.login, "--", "--name", first.name) == "usage"
+        member = second.read("status")["node"]
+        second.cli("down")
+        clone = "mkdir -p /var/lib/starling; cd /var/lib/starling; touch identity.key"
+        settings = first.shell("cat /var/lib/starling/settings.json")
+        clone += f"; printf %s {shlex.quote(settings)} >settings.json"
+        with fault(third, clone, "rm /var/lib/starling/*"):
+            assert laptop.error("node", "add", third.login) == "duplicate_identity"
+        added = laptop.json("node", "add", second.login, third.login, "--", "--new")["items"]
+        assert [node["id"] == member for node in added] == [True, False]

@@ -195,6 +195,7 @@ impl NetworkManager {
             name_server: seen.name_server,
             unavailable: self.hub.obstacle.clone(),
             peers,
+            idle_peers: directory.idle_peers.iter().map(|peer| peer.name.clone()).collect(),
             warnings: seen
                 .faults
                 .iter()

@@ -41,6 +41,8 @@ pub(super) struct Directory {
     pub(super) floating: floating::Addresses,
     pub(super) has_tasks: bool,
     pub(super) peers: Vec<Member>,
+    /// Those that would be peers if the cluster had a container.
+    pub(super) idle_peers: Vec<Member>,
     /// The oldest comes first.
     pub(super) services: Vec<Entry>,
     /// There are no services, but this node has pods, which need the daemon for the API.
@@ -176,6 +178,8 @@ impl Directory {
         let own = state.node(&me).and_then(|card| card.overlay.as_deref());
         let has_acme =
             services.iter().flat_map(|it| &it.routes).any(|it| it.0.tls == Some(Tls::Acme));
+        let (peers, idle_peers) =
+            blocks.iter().filter_map(member).partition(|_| !services.is_empty());
         Self {
             exclusions: Exclusions::of(reader, &services),
             has_only_host_pods,
@@ -190,7 +194,8 @@ impl Directory {
             floating: floating::Addresses::of(core),
             has_tasks: !core.allocations().is_empty(),
             outside_access: attachments.outside_access(core),
-            peers: blocks.iter().filter(|_| !services.is_empty()).filter_map(member).collect(),
+            peers,
+            idle_peers,
             acme_account: has_acme
                 .then(|| stored(core, &acme::account_object(&settings)))
                 .flatten(),

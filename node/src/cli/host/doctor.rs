@@ -258,7 +258,8 @@ fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Find
             return Finding::warn(NAME, what, fix);
         }
         let what = format!("the running agent reports: {news}");
-        let fix = "starling down && starling up   in an environment that enforces the limits above";
+        let fix =
+            "see `starling status`; after a change of the host, run `starling down && starling up`";
         Finding::warn(NAME, what, fix)
     }));
     found

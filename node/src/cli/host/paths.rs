@@ -95,6 +95,11 @@ impl Places {
         self.data.exists() || self.socket_to_ask().exists()
     }
 
+    /// The same, but an empty data directory, such as a new disk, does not count.
+    pub(crate) fn is_member(&self) -> bool {
+        self.data.join("identity.key").try_exists().unwrap_or(true) || self.socket_to_ask().exists()
+    }
+
     /// Where a client asks: the user's own agent, else the host's.
     pub(crate) fn socket_to_ask(&self) -> &Path {
         match &self.fallback {

@@ -60,9 +60,15 @@ fn list(out: Output) -> Result<(), Failed> {
     let is_node =
         Places::choose(None, None, &Surroundings::here()).is_ok_and(|places| places.is_node());
     let current = contexts::default(is_node).unwrap_or_else(|| LOCAL.to_owned());
-    let saved = contexts::all()?
-        .into_iter()
-        .map(|(name, login)| (name, Some(login.cluster()), login.into_addresses()));
+    let saved = contexts::all()?.into_iter().map(|(name, login)| match login {
+        Ok(login) => (name, Some(login.cluster()), login.into_addresses()),
+        Err(_) => {
+            out.warn(&format!(
+                "warning: cannot read the context {name}; remove it, and add it again"
+            ));
+            (name, None, Vec::new())
+        }
+    });
     let (mut table, mut items) = (Table::new(["NAME", "CLUSTER", "ADDRESSES"]), Vec::new());
     for (name, cluster, addresses) in
         [(LOCAL.to_owned(), None, Vec::new())].into_iter().chain(saved)

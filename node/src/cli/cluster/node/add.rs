@@ -179,13 +179,21 @@ pub(crate) async fn run(
         check(host, Checks::Host).await
     };
     let (mut hosts, mut joined) = (failures.step(hosts, prepare).await, Vec::new());
-    if let Some(founding) = founding {
-        cluster = founding.create(&mut hosts, &args.flags, out).await?;
+    if let Some(founding) = &founding
+        && let Some(first) = founding.start_first(&mut hosts, &args.flags).await
+        && failures.record(hosts[0].address(), first).is_some()
+    {
+        cluster = Some(founding.log_in(&hosts, out).await?);
     }
     if let Some(cluster) = &mut cluster {
         for mut host in hosts {
             let result = cluster.join(&mut host, &args.flags).await?;
             joined.extend(failures.record(host.address(), result).map(|()| host));
+        }
+        if founding.is_some() && cluster.has_this_host().await {
+            // A context counts as remote, so it could not use this host's paths.
+            contexts::choose(contexts::LOCAL)?;
+            out.note("this host is a member, so commands use its agent instead");
         }
     }
     let added = failures.step(joined, async |host| check(host, Checks::Ports).await).await;

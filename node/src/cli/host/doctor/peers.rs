@@ -87,16 +87,28 @@ impl Port {
     }
 }
 
-/// WireGuard ignores probes. Returns once the tunnel is direct, or if only the peer runs one.
-async fn wait_for_tunnel(door: &Door, node: &str) {
+#[derive(PartialEq, Eq)]
+enum Tunnel {
+    Direct,
+    /// The peer listens, but this node has no reason to connect.
+    Idle,
+}
+
+/// WireGuard ignores probes, so only its own connection tests the port.
+async fn wait_for_tunnel(door: &Door, node: &str) -> Tunnel {
     let mut client = Client::new(door.clone());
-    let works = |view: OverlayView| {
-        view.peers
-            .iter()
-            .any(|peer| peer.node == node && (peer.path == "direct" || view.port.is_none()))
+    let state = |view: OverlayView| match view.peers.iter().find(|peer| peer.node == node) {
+        Some(peer) if peer.path == "direct" => Some(Tunnel::Direct),
+        Some(_) => view.port.is_none().then_some(Tunnel::Idle),
+        None => view.idle_peers.iter().any(|idle| idle == node).then_some(Tunnel::Idle),
     };
-    while !client.get("/v1/overlay").await.and_then(|answer| answer.parse()).is_ok_and(works) {
+    loop {
+        // A refusal of the probe says more, and comes sooner.
         sleep(REPEAT_EVERY).await;
+        let view = client.get("/v1/overlay").await.and_then(|answer| answer.parse());
+        if let Some(tunnel) = view.ok().and_then(state) {
+            return tunnel;
+        }
     }
 }
 
@@ -107,7 +119,10 @@ async fn test(door: &Door, me: &NodeView, peer: &NodeView, port: Port) -> Option
     let mut probes = FuturesUnordered::from_iter(sockets.iter().map(|socket| port.wait(*socket)));
     tokio::select! {
         _ = probes.next() => None,
-        () = wait_for_tunnel(door, &peer.name), if port == TUNNEL => None,
+        tunnel = wait_for_tunnel(door, &peer.name), if port == TUNNEL => {
+            let untested = format!("{name} of {} is not tested until a container runs", peer.name);
+            (tunnel == Tunnel::Idle).then(|| Finding::ok(NAME, untested))
+        }
         () = sleep(ANSWER_WITHIN) => Some(Finding::fail(
             NAME,
             format!("{} does not answer on {name}, which is for {}", peer.name, port.purpose),

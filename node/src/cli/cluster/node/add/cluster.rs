@@ -8,11 +8,13 @@ use gossip_core::grant::Role;
 use gossip_core::id::ClusterId;
 use starling_api::remote::SshAddress;
 use starling_api::types::{Complaint, InvitationReply, InvitationRequest, Status};
+use starling_core::problems::Code;
 use starling_core::view::{Listing, NodeView};
 
 use super::host::Host;
 use crate::cli::cluster::token;
 use crate::cli::errors::Failed;
+use crate::cli::host::paths::{Places, Surroundings};
 use crate::cli::host::settings::label_of;
 use crate::cli::output::Output;
 use crate::client::door::Door;
@@ -40,6 +42,21 @@ fn other_cluster(host: &Host) -> Complaint {
             to reuse the host, run `starling down --stop-tasks` there, and move /var/lib/starling away"))
 }
 
+/// Starting the clone would make the original decline tasks.
+fn cloned() -> Complaint {
+    Complaint::new("duplicate_identity", "another running node has this host's name or identity")
+        .hint("if it is a clone, run `starling down` there and move /var/lib/starling away")
+}
+
+fn given_name(flags: &[String]) -> Option<&str> {
+    let at = flags.iter().position(|flag| flag.split('=').next() == Some("--name"))?;
+    flags[at].strip_prefix("--name=").or(flags.get(at + 1).map(String::as_str))
+}
+
+fn without_new(flags: &[String]) -> Vec<String> {
+    flags.iter().filter(|flag| *flag != "--new").cloned().collect()
+}
+
 impl Cluster {
     pub(super) async fn connect(door: Door) -> Result<Self, Failed> {
         let mut client = Client::new(door);
@@ -55,6 +72,13 @@ impl Cluster {
 
     pub(super) fn version(&self) -> &str {
         &self.status.version
+    }
+
+    pub(super) async fn has_this_host(&self) -> bool {
+        let Ok(places) = Places::choose(None, None, &Surroundings::here()) else { return false };
+        let answer =
+            Client::new(Door::Unix(places.socket_to_ask().to_owned())).get("/v1/status").await;
+        answer.and_then(|answer| answer.parse::<Status>()).is_ok_and(|own| own.cluster == self.id())
     }
 
     /// If the host's agent is down, `join` checks this.
@@ -78,9 +102,18 @@ impl Cluster {
             nodes.iter().any(|node| Some(node.id) == id && node.state == "ready")
         };
         let nodes = self.nodes().await?;
+        let is_taken =
+            |name: &str| nodes.iter().any(|node| node.name == name && node.state == "ready");
+        let mut problems = host.status.iter().flat_map(|status| status.problems.iter().flatten());
+        if problems.any(|problem| {
+            problem.code == Code::DuplicateIdentity && host.name() == Some(problem.subject.as_str())
+        }) || (host.status.is_none() && host.is_member() && host.name().is_some_and(is_taken))
+        {
+            return Ok(Err(cloned()));
+        }
         if is_ready(host, &nodes) {
             // `up` applies the flags that a running agent can take, and reports the others.
-            let flags = Vec::from_iter(flags.iter().filter(|flag| *flag != "--new").cloned());
+            let flags = without_new(flags);
             return Ok(if flags.is_empty() {
                 Ok(())
             } else {
@@ -99,10 +132,14 @@ impl Cluster {
                 return Ok(Err(error));
             }
         }
+        if let Some(name) = given_name(flags).filter(|name| is_taken(name)) {
+            let taken = Complaint::new("usage", format!("the cluster has a node named {name}"));
+            return Ok(Err(taken.hint("choose another --name")));
+        }
         host.note(&format!("joining cluster {}", self.id().short()));
         let mut flags = flags.to_vec();
         if let Some(hostname) = host.hostname()
-            && !flags.iter().any(|flag| flag.starts_with("--name"))
+            && given_name(&flags).is_none()
         {
             // Hosts that were set up from one disk image have the same hostname.
             let first = label_of(hostname);
@@ -123,7 +160,12 @@ impl Cluster {
         let request = InvitationRequest { role: Role::Member, uses: 1, ttl_s: INVITATION_TTL_S };
         let invitation: InvitationReply =
             self.client.post("/v1/invitations", &request, Patience::Ordinary).await?.parse()?;
-        match host.starling("join -", &flags, &invitation.token).await {
+        let mut joined = host.starling("join -", &flags, &invitation.token).await;
+        // `--new` was meant for another host. This one is still a member, and its agent was down.
+        if joined.as_ref().is_err_and(|error| error.code == "not_anew") {
+            joined = host.starling("join -", &without_new(&flags), &invitation.token).await;
+        }
+        match joined {
             Ok(status) => host.status = Some(status),
             Err(error) if error.code == "other_cluster" => return Ok(Err(other_cluster(host))),
             Err(error) => return Ok(Err(error)),
@@ -175,28 +217,33 @@ impl Founding {
         member.map(other_cluster).map_or(Ok(()), Err)
     }
 
-    /// Returns `None` if the host that must be the first one has failed.
-    pub(super) async fn create(
+    /// Starts the cluster on a host, and moves that to the front. Returns `None` if the host that
+    /// must be the first one has failed.
+    pub(super) async fn start_first(
         &self,
         hosts: &mut [Host],
         flags: &[String],
-        out: Output,
-    ) -> Result<Option<Cluster>, Failed> {
-        let Some(index) = hosts
-            .iter()
-            .position(|host| self.begun_on.as_ref().is_none_or(|first| first == host.address()))
-        else {
-            return Ok(None);
-        };
-        hosts.swap(0, index);
-        let urls = hosts.iter().map(|host| format!("ssh://{}", host.address())).collect();
+    ) -> Option<Result<(), Complaint>> {
+        let is_first =
+            |host: &Host| self.begun_on.as_ref().is_none_or(|first| first == host.address());
+        hosts.swap(0, hosts.iter().position(is_first)?);
         let first = &mut hosts[0];
         first.note("creating a cluster");
-        fs::create_dir_all(contexts::directory()?)
-            .and_then(|()| fs::write(&self.marker, first.address().to_string()))
-            .map_err(contexts::not_saved)?;
-        let status: Status = first.starling("up", flags, "").await?;
-        let cluster = first.status.insert(status).cluster;
+        let start = async {
+            fs::create_dir_all(contexts::directory()?)
+                .and_then(|()| fs::write(&self.marker, first.address().to_string()))
+                .map_err(contexts::not_saved)?;
+            first.status = Some(first.starling("up", flags, "").await?);
+            Ok(())
+        };
+        Some(start.await)
+    }
+
+    /// Saves a context for the cluster of the first host.
+    pub(super) async fn log_in(&self, hosts: &[Host], out: Output) -> Result<Cluster, Failed> {
+        let (first, urls) =
+            (&hosts[0], hosts.iter().map(|host| format!("ssh://{}", host.address())).collect());
+        let cluster = first.starling::<Status>("status", &[], "").await?.cluster;
         let invitation: InvitationReply = first
             .starling(&format!("invite --operator --ttl {INVITATION_TTL_S}s"), &[], "")
             .await?;
@@ -218,6 +265,6 @@ impl Founding {
         contexts::choose(&name)?;
         fs::remove_file(&self.marker).map_err(contexts::not_saved)?;
         out.note(&format!("saved the context {name}; commands now use it"));
-        Cluster::connect(Door::remote(Some(&name), None)).await.map(Some)
+        Cluster::connect(Door::remote(Some(&name), None)).await
     }
 }

@@ -30,6 +30,7 @@ const INSPECT: &str = r#"fact() { name=$1; shift; printf '\n%s=%s\n' "$name" "$(
 fact machine uname -sm; fact bits getconf LONG_BIT; fact hostname uname -n
 fact boot cat /proc/sys/kernel/random/boot_id; fact namespace readlink /proc/self/ns/net
 fact dpkg dpkg-query --show libc6; fact program command -v starling
+fact package dpkg-query --show '--showformat=${db:Status-Status}' starling
 data=${STARLING_DATA:-/var/lib/starling}
 fact identity ls "$data/identity.key"; fact name grep -wm1 name "$data/settings.json"
 fact build starling version --json; fact status starling --context=local --json status"#;
@@ -135,6 +136,12 @@ impl Host {
         (self.status.is_none() && self.fact("name").is_empty()).then(|| self.fact("hostname"))
     }
 
+    /// That of its node, also while its agent is down.
+    pub(super) fn name(&self) -> Option<&str> {
+        let stored = || self.fact("name").split('"').nth(3);
+        self.status.as_ref().map(|status| status.name.as_str()).or_else(stored)
+    }
+
     /// Whether both addresses lead to one host.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         ["boot", "namespace"]
@@ -213,7 +220,9 @@ impl Host {
     /// A node keeps its program: it may belong to another cluster, and this is no upgrade.
     pub(super) fn choose_package(&mut self, release: &mut Release) -> Result<(), Complaint> {
         let installed: Option<BuildId> = document(self.fact("build").as_bytes());
-        if installed.as_ref() == Some(&release.build)
+        let is_interrupted =
+            ["half-installed", "unpacked", "half-configured"].contains(&self.fact("package"));
+        if (installed.as_ref() == Some(&release.build) && !is_interrupted)
             || (self.is_member() && !self.fact("build").is_empty())
         {
             self.note("Starling is already installed");
