@@ -272,7 +272,8 @@ async fn start_behind(
         })?;
     let network = crate::network::Hub::new(&options.listen, &runtime.runtime);
     let mirror_listener = crate::volumes::mirrors::listener(&options.listen, &gossip.addresses);
-    let software = crate::upgrades::at_start(&options.data, options.commit, &options.release_keys);
+    let software =
+        crate::upgrades::at_start(&options.data, node, options.commit, &options.release_keys);
     let runs_containers = support.no_containers.is_none();
     let card = NodeCard {
         level: software.level(),

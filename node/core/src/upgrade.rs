@@ -21,6 +21,8 @@ pub struct Member {
     pub name: String,
     pub step: Step,
     pub is_reachable: bool,
+    /// It has reported why it cannot complete its step.
+    pub is_stuck: bool,
     pub holds_address: bool,
 }
 
@@ -46,6 +48,8 @@ impl Order {
                     name: card.name.clone(),
                     step: progress(card, attempt).map_or(unreported, |progress| progress.step),
                     is_reachable: !core.is_lost(node),
+                    is_stuck: progress(card, attempt)
+                        .is_some_and(|progress| progress.note.is_some()),
                     holds_address: card
                         .overlay
                         .iter()
@@ -84,8 +88,10 @@ impl Order {
         let waits_for = |other: &Member| {
             let what = match other.step {
                 Step::Failed => "has failed",
+                Step::Finalized => "has finalized the upgrade",
                 // Even if it is unreachable, because the release may be the cause.
                 Step::Trial | Step::Handover => "is being upgraded",
+                Step::Fetching if other.is_stuck && self.is_forced => return None,
                 Step::Fetching if other.is_reachable => "is not ready",
                 // A release that fails anywhere should pause no volume.
                 Step::Staged if other.is_reachable && own >= Step::Confirmed => {

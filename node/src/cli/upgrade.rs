@@ -47,7 +47,7 @@ pub(crate) struct UpgradeArgs {
     /// How long each new agent must work before the next node follows, from 5s to 1h [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = times::parse, requires = "action")]
     trial: Option<Duration>,
-    /// Restart nodes even where that interrupts a degraded replicated volume
+    /// Restart nodes even if that interrupts a degraded volume, or another node is stuck
     #[arg(long, requires = "action")]
     force: bool,
     /// Only show the preview
@@ -188,6 +188,11 @@ async fn follow(attempt: u32, client: &mut Client, out: Output) -> Result<Answer
             .because(line(node))
             .hint("see that node's log, then repeat the command or run `starling upgrade --undo`; a slow node needs a longer --trial")
             .into());
+        }
+        if view.action == Some(Action::Undo) && view.state == UpgradeState::Finalized {
+            return Err(Complaint::new("upgrade_state", "the upgrade was finalized meanwhile")
+                .hint("`starling upgrade` shows each node's build")
+                .into());
         }
         let lines = Vec::from_iter(view.nodes.iter().map(line));
         lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| out.note(line));

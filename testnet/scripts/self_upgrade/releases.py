@@ -25,7 +25,7 @@ class Releases:
     def __init__(self, binary: Path, directory: Path) -> None:
         source = Binary.read(binary)
         self._directory = directory
-        self._secret_key = throwaway_key(directory)
+        self.secret_key = throwaway_key(directory)
         self.public_key = directory / "minisign.pub"
         self.architecture = source.architecture
         self.old = source.build()
@@ -67,5 +67,5 @@ class Releases:
             archive.add(program, "starling/bin/starling")
         entry = manifest_entry(release / ARCHIVE, kind="archive", architecture=architecture)
         (release / "manifest.json").write_text(manifest(build, [entry]))
-        sign(release / "manifest.json", self._secret_key)
+        sign(release / "manifest.json", self.secret_key)
         return release

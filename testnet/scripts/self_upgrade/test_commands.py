@@ -1,11 +1,16 @@
 """Undo, finalization, offline nodes and upgrades by hand."""
 
 import json
+import shutil
 
 import pytest
 
+from ..common.hosts import partitioned
+from ..compose.steps import new_project, server, service
+from ..hardware import disk_filled
 from ..operations.steps import on, wait_for_no_problem, wait_for_problem
-from ..release.signing import throwaway_key
+from ..projects.steps import project_volume
+from ..release.signing import sign, throwaway_key
 from ..replication.steps import Volume, serve
 from ..volumes.steps import expect_error
 from .steps import (
@@ -46,7 +51,7 @@ def test_offline_node_catches_up(cluster, releases):
     expect_build([n3], releases.new)
 
 
-def test_node_with_other_keys_refuses(cluster, releases):
+def test_node_refuses_until_it_has_the_key(cluster, releases):
     n1, _, n3 = cluster.hosts
     upgrade_without_last(cluster, releases)
     other_key = throwaway_key(cluster.scratch).with_suffix(".pub")
@@ -56,13 +61,17 @@ def test_node_with_other_keys_refuses(cluster, releases):
     expect_build([n3], releases.old)
     assert list(n3.path(n3.data / "releases").glob(f"*{releases.new.commit}")) == []
     expect_working(cluster)
+    n3.flags.pop()
+    n3.cli("up", f"--release-key={releases.public_key}")
+    wait_for_state(cluster.hosts, "complete")
+    expect_build([n3], releases.new)
 
 
 def test_undo(cluster, releases):
     n1, n2, n3 = hosts = cluster.hosts
     volume, tasks = Volume(cluster), start_idle(cluster)
     volume.create(n2)
-    service = serve(volume, n2)
+    served = serve(volume, n2)
     expect_error(n1, "upgrade_state", "upgrade", "--undo")
     preview = upgrade(n1, "--dry-run", releases.good)
     assert [volume.name in notice for notice in preview["notices"]] == [True]
@@ -75,7 +84,7 @@ def test_undo(cluster, releases):
         assert upgrade(client, argument)["state"] == "complete"
         expect_build(hosts, build)
         expect_no_old_daemons(hosts)
-        service.expect_on(n2)
+        served.expect_on(n2)
     assert idle_pids(cluster) == tasks
     n3.power_off()
     n3.boot()
@@ -92,6 +101,11 @@ def test_undo_ends_a_trial_and_never_passes_a_finalized_release(cluster, release
     expect_error(n2, "upgrade_state", "upgrade", "--undo")
 
     upgrade(n2, releases.good)
+    resigned = shutil.copytree(releases.good, cluster.scratch / "resigned")
+    with (resigned / "manifest.json").open("a") as manifest:
+        manifest.write("\n")
+    sign(resigned / "manifest.json", releases.secret_key)
+    assert [node["previous"] is None for node in upgrade(n2, resigned)["nodes"]] == [False] * 3
     n3.power_off()
     n2.cli("upgrade", "--finalize")
     expect_error(n2, "upgrade_failed", "upgrade", releases.script("exit 1"))
@@ -101,14 +115,59 @@ def test_undo_ends_a_trial_and_never_passes_a_finalized_release(cluster, release
     expect_build(hosts, releases.new)
 
 
+def test_finalization_beats_a_concurrent_undo(cluster, releases):
+    n1, n2, _ = hosts = cluster.hosts
+    upgrade(n1, releases.good)
+    wait_for_state(hosts, "complete")
+    with partitioned(n1):
+        n2.cli("upgrade", "--finalize")
+        eventually("n2's step", lambda: progress(n2)["step"], "finalized")
+        # The side with more changes has the version that counts.
+        for _ in range(2):
+            n1.cli("upgrade", "--undo", "--detach")
+    eventually("the undo to arrive", lambda: n2.read("upgrade")["action"], "undo")
+    eventually("steps", lambda: [progress(host, n2)["step"] for host in hosts], ["finalized"] * 3)
+    expect_build(hosts, releases.new)
+
+
+def test_forced_undo_does_not_wait_for_a_full_disk(cluster, releases):
+    n1, n2, n3 = hosts = cluster.hosts
+    upgrade(n1, releases.good)
+    with disk_filled(n2):
+        upgrade(n1, "--undo", "--force", "--detach")
+        expect_build([n1, n3], releases.old)
+    wait_for_state(hosts, "complete")
+    expect_build([n2], releases.old)
+
+
+def test_handover_restarts_only_the_services_that_mount_the_volume(cluster, releases):
+    n1 = cluster.first
+    project = new_project(cluster, "shop")
+    database = service(volumes=["data:/data"], restart="always")
+    project.define({"db": database, "web": server("page", ports=["8080:80"])}, volumes={"data": {}})
+    project.up("--copies=2")
+    project.sh("db", "echo kept >/data/row; sync")
+    project_volume(cluster, project).wait_healthy(n1)
+    db, web = project.start_times("db", "web")
+    [notice] = upgrade(n1, "--dry-run", releases.good)["notices"]
+    assert ("shop-db" in notice, "shop-web" in notice) == (True, False)
+
+    upgrade(n1, releases.good)
+    expect_no_old_daemons(cluster.hosts)
+    eventually("the data", lambda: project.sh("db", "cat /data/row"), "kept")
+    assert project.start_times("db") != [db]
+    assert project.start_times("web") == [web]
+
+
 def test_damaged_record_and_binary(cluster, releases):
     n1, n2, n3 = hosts = cluster.hosts
     upgrade(n1, releases.good)
     for host, pattern in ((n2, "state.json"), (n3, f"*{releases.new.commit}/starling")):
         host.cli("down")
         [path] = host.path(host.data / "releases").glob(pattern)
+        content = path.read_bytes()
         path.unlink()
-        path.write_text("{")
+        path.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
         path.chmod(0o755)
         host.up()
     wait_for_trial(n3, releases.new)
@@ -142,7 +201,8 @@ def test_formats_are_held_until_finalized(cluster, releases):
     expect_error(n1, "upgrade_state", "upgrade", "--undo")
     kept = {"state.json", "state.json.copy", f"{releases.new.version}-{releases.new.commit}"}
     for host in hosts:
-        assert {file.name for file in host.path(host.data / "releases").iterdir()} == kept
+        directory = host.path(host.data / "releases")
+        eventually("the files", lambda at=directory: {file.name for file in at.iterdir()}, kept)
     expect_build(hosts, releases.new)
 
 
@@ -150,8 +210,8 @@ def test_upgrade_by_hand(cluster, releases):
     n1, n2, _ = hosts = cluster.hosts
     volume, tasks = Volume(cluster), start_idle(cluster)
     volume.create(n2)
-    service = serve(volume, n2)
-    task = service.task(n2)
+    served = serve(volume, n2)
+    task = served.task(n2)
     for host in hosts:
         install(host, releases.program(releases.new))
         host.cli("down")
@@ -164,10 +224,10 @@ def test_upgrade_by_hand(cluster, releases):
     eventually("the old daemons", listed, {"n1": [], "n2": ["mirror"], "n3": []})
     wait_for_problem(n1, "version_skew", n2.name, TIMEOUT)
     assert old_processes(n2, "starling-mirror")
-    assert service.task(n2) == task
+    assert served.task(n2) == task
 
     assert upgrade(n1, "--daemons")["state"] == "complete"
     expect_no_old_daemons(hosts)
     wait_for_no_problem(n1, n2.name)
-    service.expect_on(n2)
+    served.expect_on(n2)
     assert idle_pids(cluster) == tasks

@@ -47,7 +47,7 @@ def test_no_peers(cluster, releases):
         exec unshare --net sh -c 'ip link set lo up; exec "$@"' sh "$0.real" "$@" """
     upgrade(cluster.hosts[1], "--detach", releases.script(agent, releases.new))
     wait_for_trial(cluster.first, releases.new)
-    assert "peers" not in cluster.first.read("upgrade/health")["working"]
+    assert "peers" in cluster.first.read("upgrade/health")["failing"]
     expect_rollback(cluster, releases, tasks)
 
 

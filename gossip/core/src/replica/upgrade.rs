@@ -57,7 +57,7 @@ pub struct Upgrade {
     pub release: Option<SignedManifest>,
     /// How long a new agent must work before it is confirmed.
     pub trial_s: u32,
-    /// Nodes restart even where that interrupts a replicated volume.
+    /// Nodes restart even where that interrupts a replicated volume, or another node is stuck.
     pub is_forced: bool,
     pub earlier: Earlier,
     pub is_finalized: bool,

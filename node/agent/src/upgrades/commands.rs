@@ -1,8 +1,13 @@
 //! An admin's requests to upgrade. Any node accepts them, and each checks the release again itself.
 
-use gossip_core::spec::OnLoss;
+use std::collections::BTreeSet;
+
+use gossip_core::id::NodeId;
+use gossip_core::mirror::Mirror;
+use gossip_core::spec::{JobSpec, OnLoss, reference};
 use gossip_core::upgrade::{Action, BuildId, MIRROR_DAEMON, SignedManifest, Step, Upgrade};
 use starling_api::remote::{Manifest, ReleaseFile};
+use starling_api::text::few;
 use starling_api::types::upgrade::{UpgradePreview, UpgradeRequest, UpgradeState, UpgradeView};
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
@@ -87,11 +92,14 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         }
         (_, None) => (Vec::new(), open),
     };
-    let (mut earlier, last) =
-        current(core).map(|last| (last.earlier, last.release)).unwrap_or_default();
+    let mut earlier = current(core).map(|last| last.earlier).unwrap_or_default();
+    // The same build may come with another signature or more architectures.
+    let build =
+        release.as_ref().and_then(|signed| Manifest::parse(signed.manifest.as_bytes()).ok());
+    let is_same = build.map(|manifest| manifest.build) == view(core).release;
     earlier.finalized += u32::from(state == UpgradeState::Finalized);
     earlier.complete += u32::from(
-        state == UpgradeState::Finalized || (state == UpgradeState::Complete && release != last),
+        state == UpgradeState::Finalized || (state == UpgradeState::Complete && !is_same),
     );
     Ok((
         Upgrade {
@@ -107,14 +115,45 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
     ))
 }
 
+/// What the replacement of a node's mirror daemon does to the jobs of one volume.
+fn handover_notice(core: &Core, node: &NodeId, volume: &str) -> String {
+    let (state, name) = (core.state(), core.node_name(node));
+    let jobs = || state.held_by(node).filter_map(|claim| state.spec(&claim.generation.spec));
+    let mounts =
+        |spec: &JobSpec, mirror: &Mirror| spec.mounts_volume(&mirror.namespace, &mirror.name);
+    let pinning = jobs()
+        .filter(|spec| spec.runs_once())
+        .find(|spec| state.mirrors().any(|mirror| mounts(spec, mirror)));
+    if let Some(job) = pinning.map(JobSpec::reference) {
+        let why = format!("{job} has no restart policy");
+        return format!("volume {volume} keeps the old mirror daemon of {name}, because {why}");
+    }
+    let mirror =
+        state.mirrors().find(|mirror| reference(&mirror.namespace, &mirror.name) == volume);
+    let restarted = jobs().filter(|spec| mirror.is_some_and(|mirror| mounts(spec, mirror)));
+    let restarted = Vec::from_iter(BTreeSet::from_iter(restarted.map(JobSpec::reference)));
+    let restarted =
+        if restarted.is_empty() { "no task".to_owned() } else { few(restarted).join(", ") };
+    format!(
+        "volume {volume} is handed to a new mirror daemon on {name}, which restarts {restarted}"
+    )
+}
+
 fn notices(core: &Core, upgrade: &Upgrade) -> Vec<String> {
     let (order, release) =
         (Order::of(core, upgrade), manifest(upgrade).map(|manifest| manifest.build));
     let pauses = order.volumes.iter().filter_map(|(name, volume)| {
-let card = core.state().node(&volume.primary?)?;
-let (has_release, is_old) = (release == Some(BuildId::of(card)), card.software.as_ref()?.old_daemons.contains(MIRROR_DAEMON));
-let pauses = match upgrade.action { Action::Install => is_old || !has_release, Action::Undo => is_old != has_release, Action::Daemons => is_old };
-pauses.then(|| format!("the tasks of volume {name} restart once, for the handover to a new mirror daemon on {}", card.name)) });
+        let primary = volume.primary?;
+        let card = core.state().node(&primary)?;
+        let has_release = release == Some(BuildId::of(card));
+        let is_old = card.software.as_ref()?.old_daemons.contains(MIRROR_DAEMON);
+        let pauses = match upgrade.action {
+            Action::Install => is_old || !has_release,
+            Action::Undo => is_old != has_release,
+            Action::Daemons => is_old,
+        };
+        pauses.then(|| handover_notice(core, &primary, name))
+    });
     let live = core.state().unfinished_jobs().filter(|_| upgrade.action != Action::Daemons);
     let leased = live
         .filter_map(|(job, _)| Some(core.state().spec_of(job)?.1))
@@ -125,7 +164,10 @@ pauses.then(|| format!("the tasks of volume {name} restart once, for the handove
             spec.reference()
         )
     });
-    let offline = order.members.values().filter(|member| !member.is_reachable).map(|member| format!("{} is unreachable and follows when it returns; nodes that share a replicated volume with it may wait for it", member.name));
+    let offline = order.members.values().filter(|member| !member.is_reachable).map(|member| {
+        let others = "nodes that share a replicated volume with it may wait for it";
+        format!("{} is unreachable and follows when it returns; {others}", member.name)
+    });
     let strict = core
         .state()
         .mirrors()

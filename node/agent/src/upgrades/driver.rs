@@ -186,6 +186,22 @@ impl Driver {
         self.record.attempt == Some(upgrade.attempt) && self.record.done_at.is_some()
     }
 
+    /// Whether this undoes a release that this node has finalized. Its author had not seen that.
+    fn has_finalized(&self, upgrade: &Upgrade) -> bool {
+        self.runs_undone(upgrade)
+            && self.record.is_finalized
+            && upgrade.earlier.finalized <= self.record.earlier.finalized
+    }
+
+    fn runs_undone(&self, upgrade: &Upgrade) -> bool {
+        upgrade.action == Action::Undo
+            && manifest(upgrade).is_some_and(|undone| undone.build == self.node.build)
+    }
+
+    async fn is_final(&self) -> Result<bool, Gone> {
+        self.node.agent.store.look(|core, now| is_final(core, now.wall)).await
+    }
+
     async fn prune(&self, upgrade: Option<&Upgrade>) -> Result<(), Error> {
         let (installation, files) = (
             self.node.installation.clone(),
@@ -199,12 +215,15 @@ impl Driver {
     async fn advance(&mut self, upgrade: &Upgrade) -> Result<Option<Restart>, Error> {
         let (attempt, earlier) = (Some(upgrade.attempt), upgrade.earlier);
         if self.record.attempt != attempt {
+            let (node, is_finalized) =
+                (Some(self.node.agent.facts.node), self.has_finalized(upgrade));
             self.store(move |record| {
                 *record = Record {
+                    node,
                     attempt,
                     failure: None,
                     done_at: None,
-                    is_finalized: false,
+                    is_finalized,
                     previous: record
                         .previous
                         .clone()
@@ -217,9 +236,7 @@ impl Driver {
             .await?;
             self.prune(Some(upgrade)).await?;
         }
-        if !self.record.is_finalized
-            && self.node.agent.store.look(|core, now| is_final(core, now.wall)).await?
-        {
+        if !self.record.is_finalized && self.is_final().await? {
             self.store(|record| {
                 (record.is_finalized, record.previous, record.held) = (true, None, None)
             })
@@ -233,17 +250,16 @@ impl Driver {
             (None, None) if self.record.done_at.is_none() => {
                 return self.replace_daemon(upgrade).await.map(|()| None);
             }
-            (None, None) if self.node.volumes.mirror_daemon() == Daemon::Pinned => {
-                (Step::Done, Some(PINNED.to_owned()))
-            }
-            (None, None) => {
-                let stays = upgrade.action == Action::Undo
-                    && manifest(upgrade).is_some_and(|undone| undone.build == self.node.build);
-                (Step::Done, stays.then(|| "it has no earlier binary to return to".to_owned()))
-            }
+            (None, None) => (Step::Done, self.left_undone(upgrade).map(str::to_owned)),
         };
         self.report(upgrade, step, note.as_deref()).await;
         Ok(None)
+    }
+
+    fn left_undone(&self, upgrade: &Upgrade) -> Option<&'static str> {
+        let is_pinned = self.node.volumes.mirror_daemon() == Daemon::Pinned;
+        let stays = self.runs_undone(upgrade).then_some("it has no earlier binary to return to");
+        is_pinned.then_some(PINNED).or(stays)
     }
 
     async fn fail(&mut self, upgrade: &Upgrade, why: String) -> Result<(), Error> {
@@ -260,11 +276,18 @@ impl Driver {
         match self.node.clone().stage(upgrade.clone(), candidate.clone()).await {
             Ok(()) => {}
             Err(Unstaged::Delayed(why)) => return Err(why),
+            Err(Unstaged::Untrusted(why)) => {
+                self.report(upgrade, Step::Failed, Some(&why)).await;
+                return Ok(None);
+            }
             Err(Unstaged::Refused(why)) => {
                 return self.fail(upgrade, why.to_string()).await.map(|()| None);
             }
         }
         while !self.take_turn(upgrade, Step::Staged).await? {
+            if self.is_final().await? {
+                return Ok(None);
+            }
             sleep(POLL).await;
         }
         let mut tolerated = self.node.health().await?.failing;
@@ -291,13 +314,12 @@ impl Driver {
         match self.node.volumes.mirror_daemon() {
             Daemon::Unneeded | Daemon::Current | Daemon::Pinned => {
                 self.store(|record| record.done_at = Some(wall_now())).await?;
-                self.report(upgrade, Step::Done, None).await;
+                self.report(upgrade, Step::Done, self.left_undone(upgrade)).await;
             }
             Daemon::Unknown => {
                 self.report(upgrade, Step::Confirmed, Some("its mirror daemon does not answer"))
                     .await
             }
-
             Daemon::Old if self.take_turn(upgrade, Step::Confirmed).await? => {
                 self.report(upgrade, Step::Handover, None).await;
                 if let Err(why) = self.node.volumes.replace_mirror_daemon().await {

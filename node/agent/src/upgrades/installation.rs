@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::upgrade::{BuildId, Earlier, Formats};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,10 @@ pub struct Record {
     /// The program that the service starts.
     pub installed: Option<(PathBuf, BuildId)>,
     pub confirmed: Option<BuildId>,
-    pub confirmed_bytes: Option<u64>,
+    /// Its size and its CRC-32.
+    pub confirmed_file: Option<(u64, u32)>,
+    /// The identity that the fields below belong to.
+    pub node: Option<NodeId>,
     /// What `upgrade --undo` returns to.
     pub previous: Option<BuildId>,
     pub held: Option<Formats>,
@@ -90,20 +94,30 @@ impl Installation {
             return Ok(());
         }
         if record.confirmed != before.confirmed {
-            record.confirmed_bytes = self.size_of_confirmed(&record);
+            record.confirmed_file = self.open_confirmed(&record).and_then(checksum);
         }
         let bytes = serde_json::to_vec_pretty(&record)?;
         [RECORD_COPY, RECORD].iter().try_for_each(|name| write(&self.path(name), &*bytes, 0o644))
     }
 
-    fn size_of_confirmed(&self, record: &Record) -> Option<u64> {
-        Some(self.program(record.confirmed.as_ref()?).metadata().ok()?.len())
+    fn open_confirmed(&self, record: &Record) -> Option<File> {
+        File::open(self.program(record.confirmed.as_ref()?)).ok()
     }
 
-    /// Whether the confirmed binary still has its size. Hashing it would delay every command.
+    /// Whether the confirmed binary is undamaged. It reads the whole file.
     pub fn is_whole(&self) -> bool {
         let record = self.record();
-        self.size_of_confirmed(&record) == record.confirmed_bytes
+        self.open_confirmed(&record).and_then(checksum) == record.confirmed_file
+    }
+
+    /// The same as far as its size and its header show, which delays no command.
+    pub fn seems_whole(&self) -> bool {
+        let (record, mut magic) = (self.record(), [0; 4]);
+        self.open_confirmed(&record).is_some_and(|mut file| {
+            let size = file.metadata().ok().map(|found| found.len());
+            size == record.confirmed_file.map(|(size, _)| size)
+                && file.read_exact(&mut magic).is_ok_and(|()| magic == *b"\x7fELF")
+        })
     }
 
     /// The binary that should run in place of this installed build. A later installation of the same or a
@@ -121,7 +135,10 @@ impl Installation {
         let Some(confirmed) = self.record().confirmed.filter(|_| !self.is_running()) else {
             return Ok(());
         };
-        let (program, is_fallback) = (std::env::current_exe()?, self.successor(own).is_some());
+        let (program, damaged) = (std::env::current_exe()?, self.successor(own));
+        let is_fallback = damaged.is_some();
+        // It might still pass its self-check, and then would not be unpacked again.
+        let _missing = damaged.map(fs::remove_file);
         self.update(|record| {
             record.installed = Some((program, own.clone()));
             if confirmed != *own {
@@ -131,6 +148,16 @@ impl Installation {
             // The confirmed binary is damaged, so this node takes the upgrade again.
             if is_fallback {
                 record.attempt = None;
+            }
+        })
+    }
+
+    /// A host with a new identity keeps its binary, and has no part in its former cluster's upgrade.
+    pub(super) fn note_identity(&self, own: NodeId) -> io::Result<()> {
+        self.update(|record| {
+            if record.node.is_some_and(|node| node != own) {
+                let Record { installed, confirmed, confirmed_file, .. } = record.clone();
+                *record = Record { installed, confirmed, confirmed_file, ..Record::default() };
             }
         })
     }
@@ -174,6 +201,12 @@ impl Installation {
         }
         Ok(())
     }
+}
+
+fn checksum(file: File) -> Option<(u64, u32)> {
+    let mut sum = flate2::CrcWriter::new(io::sink());
+    let size = io::copy(&mut io::BufReader::with_capacity(1 << 20, file), &mut sum).ok()?;
+    Some((size, sum.crc().sum()))
 }
 
 /// After a power cut the file is the old one, or whole.
@@ -224,5 +257,24 @@ mod tests {
         assert!(installation.record().held.is_some());
         installation.note_start(&build("1.0.0", "c")).expect("stored");
         assert_eq!(installation.record().held, None);
+    }
+
+    #[test]
+    fn a_new_identity_keeps_only_the_binary() {
+        let data = tempfile::tempdir().expect("a directory");
+        let installation = Installation::new(data.path());
+        let [old, new] = [1, 2].map(|byte| NodeId::new([byte; 32]));
+        let binary = Record { confirmed: Some(super::super::build("a")), ..Record::default() };
+        let upgraded = Record {
+            node: Some(old),
+            held: Some(Formats::OWN),
+            attempt: Some(1),
+            ..binary.clone()
+        };
+        installation.update(|stored| *stored = upgraded.clone()).expect("stored");
+        for (node, expected) in [(old, upgraded), (new, binary)] {
+            installation.note_identity(node).expect("stored");
+            assert_eq!(installation.record(), expected);
+        }
     }
 }

@@ -21,6 +21,7 @@ use std::sync::atomic::AtomicBool;
 
 use axum::Router;
 use axum::routing::get;
+use gossip_core::id::NodeId;
 use gossip_core::upgrade::{BuildId, Software};
 
 pub use self::installation::{Installation, Record};
@@ -72,9 +73,11 @@ fn software(record: &Record, keys: &[String]) -> Software {
 }
 
 /// The entry on the first card. Call it once the data directory is locked.
-pub(crate) fn at_start(data: &Path, commit: &str, keys: &[String]) -> Software {
+pub(crate) fn at_start(data: &Path, node: NodeId, commit: &str, keys: &[String]) -> Software {
     let installation = Installation::new(data);
-    if let Err(error) = installation.note_start(&build(commit)) {
+    if let Err(error) =
+        installation.note_identity(node).and_then(|()| installation.note_start(&build(commit)))
+    {
         tracing::warn!(%error, "cannot record that another build was installed");
     }
     software(&installation.record(), keys)

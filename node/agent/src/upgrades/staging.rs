@@ -19,6 +19,8 @@ const CHECK_WITHIN: Duration = Duration::from_secs(60);
 pub(super) enum Unstaged {
     /// It may work later, as after a full disk or a partition.
     Delayed(Error),
+    /// This host's keys or architecture rule it out. It is checked again, because root may add a key.
+    Untrusted(String),
     Refused(Error),
 }
 
@@ -82,8 +84,8 @@ impl Upgrades {
         };
         if let Some(release) = upgrade.release.filter(|_| upgrade.action == Action::Install) {
             let software = super::software(&Record::default(), &self.agent.facts.release_keys);
-            let file = archive_for(&release, &self.build, &software)
-                .map_err(|why| Unstaged::Refused(why.into()))?;
+            let file =
+                archive_for(&release, &self.build, &software).map_err(Unstaged::Untrusted)?;
             self.fetch(&file).await.map_err(Unstaged::Delayed)?;
             let (installation, build) = (self.installation.clone(), target.clone());
             if self.check_program(&build).await.is_err() {

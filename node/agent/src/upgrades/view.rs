@@ -5,7 +5,7 @@ use std::time::Duration;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
-use gossip_core::upgrade::{Action, BuildId, MIRROR_DAEMON, Step, Upgrade};
+use gossip_core::upgrade::{BuildId, MIRROR_DAEMON, Step, Upgrade};
 use starling_api::remote::{Manifest, is_older};
 use starling_api::types::upgrade::{NodeUpgrade, UpgradeState, UpgradeView};
 use starling_core::Core;
@@ -104,11 +104,10 @@ pub(super) fn view(core: &Core) -> UpgradeView {
 }
 
 pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
-    let (UpgradeView { state, nodes, action, release, .. }, mut all) = (view(core), Vec::new());
+    let (UpgradeView { state, nodes, release, .. }, mut all) = (view(core), Vec::new());
     let is_over = !matches!(state, UpgradeState::Running | UpgradeState::Failed);
-    let common = release.filter(|release| {
-        is_over && action != Some(Action::Undo) && nodes.iter().any(|node| node.build == *release)
-    });
+    let common =
+        release.filter(|release| is_over && nodes.iter().any(|node| node.build == *release));
     let is_moving = nodes
         .iter()
         .any(|node| node.reachable && matches!(node.step, Some(Step::Trial | Step::Handover)));
@@ -116,7 +115,7 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
         if let Some(release) =
             common.as_ref().filter(|release| **release != build && !is_older(release, &build))
         {
-            let cause = format!("{name} runs {build}, and the cluster was upgraded to {release}");
+            let cause = format!("{name} runs {build}, and other nodes run {release}");
             all.push(
                 Condition::new(
                     Code::VersionSkew,
@@ -130,13 +129,15 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
         match (state, note) {
             (UpgradeState::Failed, Some(why)) if step == Some(Step::Failed) => {
                 let cause = format!("the upgrade has stopped, and {name} runs {build}: {why}");
-                all.push(Condition::new(Code::UpgradeFailed, &name, cause, "see its log, then run `starling upgrade SOURCE` again, or `starling upgrade --undo`").on_node(&name));
+                let hint = "see its log, then run `starling upgrade SOURCE` again, \
+                    or `starling upgrade --undo`";
+                all.push(Condition::new(Code::UpgradeFailed, &name, cause, hint).on_node(&name));
             }
             (UpgradeState::Running, Some(why)) if !is_moving => all.push(Condition::new(
                 Code::UpgradeStuck,
                 "cluster",
                 format!("{name} is waiting: {why}"),
-                "fix that, or run `starling upgrade --undo`; --force ignores degraded volumes",
+                "fix that, or run `starling upgrade --undo`; --force ignores degraded volumes and stuck nodes",
             )),
             _ => {}
         }
@@ -147,7 +148,13 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
                     .on_node(&name)
                     .of_part(daemon.clone())
             };
-            all.push(match daemon == MIRROR_DAEMON { true => skew("run `starling upgrade --daemons`"), false => skew("it exits with its last connection; `pkill -x starling-drain` there closes them").after(PROXY_DELAY) });
+            all.push(if daemon == MIRROR_DAEMON {
+                skew("run `starling upgrade --daemons`")
+            } else {
+                let hint = "it exits with its last connection; \
+                    `pkill -x starling-drain` there closes them";
+                skew(hint).after(PROXY_DELAY)
+            });
         }
     }
     all

@@ -70,6 +70,7 @@ impl World {
                     name: id.short(),
                     step: Step::Fetching,
                     is_reachable: true,
+                    is_stuck: false,
                     holds_address: false,
                 },
             )

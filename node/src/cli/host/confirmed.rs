@@ -53,7 +53,8 @@ pub(crate) fn exec(words: &[OsString]) -> Option<()> {
     let installation = Installation::new(&places.data_to_ask().canonicalize().ok()?);
     let program =
         installation.successor(&build(COMMIT)).filter(|program| is_agent || is_trusted(program))?;
-    let error = match installation.is_whole() {
+    let is_whole = if is_agent { installation.is_whole() } else { installation.seems_whole() };
+    let error = match is_whole {
         true => Command::new(&program).args(words.get(1..)?).exec(),
         false => std::io::Error::other("it is damaged"),
     };
