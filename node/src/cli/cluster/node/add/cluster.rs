@@ -24,6 +24,9 @@ use crate::client::{Client, Patience, contexts, remote};
 
 const INVITATION_TTL_S: u64 = 600;
 const READY_WITHIN: Duration = Duration::from_secs(60);
+const HEARD_WITHIN_MS: u64 = 3000;
+/// How long a member that has just stopped may still seem to answer.
+const STOP_SEEN_WITHIN: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 pub(super) struct Cluster {
@@ -45,7 +48,14 @@ fn other_cluster(host: &Host) -> Complaint {
 /// Starting the clone would make the original decline tasks.
 fn cloned() -> Complaint {
     Complaint::new("duplicate_identity", "another running node has this host's name or identity")
-        .hint("if it is a clone, run `starling down` there and move /var/lib/starling away")
+        .hint("on the clone, never on the original, run `starling down` and move /var/lib/starling away")
+}
+
+/// A node stays `ready` for a minute after `starling down`, so its state is not enough.
+fn is_taken(nodes: &[NodeView], name: &str) -> bool {
+    let is_heard = |node: &NodeView| node.heard_ms.is_some_and(|ms| ms < HEARD_WITHIN_MS);
+    let answers = |node: &NodeView| node.me || node.over.is_some() || is_heard(node);
+    nodes.iter().any(|node| node.name == name && node.state == "ready" && answers(node))
 }
 
 fn given_name(flags: &[String]) -> Option<&str> {
@@ -91,6 +101,24 @@ impl Cluster {
         Ok(self.client.get("/v1/nodes").await?.parse::<Listing<NodeView>>()?.items)
     }
 
+    async fn is_clone(&mut self, host: &Host) -> Result<bool, Failed> {
+        let Some(name) = host.name().filter(|_| host.is_member()) else { return Ok(false) };
+        if let Some(status) = &host.status {
+            let mut problems = status.problems.iter().flatten();
+            return Ok(problems.any(|problem| {
+                problem.code == Code::DuplicateIdentity && problem.subject == name
+            }));
+        }
+        let began = Instant::now();
+        while is_taken(&self.nodes().await?, name) {
+            if began.elapsed() > STOP_SEEN_WITHIN {
+                return Ok(true);
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(false)
+    }
+
     /// The inner error concerns only this host.
     pub(super) async fn join(
         &mut self,
@@ -101,16 +129,10 @@ impl Cluster {
             let id = host.status.as_ref().map(|status| status.node);
             nodes.iter().any(|node| Some(node.id) == id && node.state == "ready")
         };
-        let nodes = self.nodes().await?;
-        let is_taken =
-            |name: &str| nodes.iter().any(|node| node.name == name && node.state == "ready");
-        let mut problems = host.status.iter().flat_map(|status| status.problems.iter().flatten());
-        if problems.any(|problem| {
-            problem.code == Code::DuplicateIdentity && host.name() == Some(problem.subject.as_str())
-        }) || (host.status.is_none() && host.is_member() && host.name().is_some_and(is_taken))
-        {
+        if self.is_clone(host).await? {
             return Ok(Err(cloned()));
         }
+        let nodes = self.nodes().await?;
         if is_ready(host, &nodes) {
             // `up` applies the flags that a running agent can take, and reports the others.
             let flags = without_new(flags);
@@ -132,7 +154,7 @@ impl Cluster {
                 return Ok(Err(error));
             }
         }
-        if let Some(name) = given_name(flags).filter(|name| is_taken(name)) {
+        if let Some(name) = given_name(flags).filter(|name| is_taken(&nodes, name)) {
             let taken = Complaint::new("usage", format!("the cluster has a node named {name}"));
             return Ok(Err(taken.hint("choose another --name")));
         }
@@ -144,18 +166,17 @@ impl Cluster {
             // Hosts that were set up from one disk image have the same hostname.
             let first = label_of(hostname);
             let is_other = |node: &&NodeView| node.state == "ready" || !host.is_member();
+            let is_free =
+                |name: &String| nodes.iter().filter(is_other).all(|node| node.name != *name);
+            let numbered = (2..).map(|number| format!("{first:.56}-{number}"));
+            let name =
+                [first.clone()].into_iter().chain(numbered).find(is_free).unwrap_or_default();
             if nodes.iter().filter(is_other).any(|node| node.name == first && node.state != "ready")
             {
-                host.note(&format!("if it replaces the unreachable {first}, run `starling node replace {first}` afterwards"));
+                let command = format!("starling node replace {first} {name}");
+                host.note(&format!("if it replaces the unreachable {first}, run `{command}` next"));
             }
-            let mut names = [first.clone()]
-                .into_iter()
-                .chain((2..).map(|number| format!("{first:.56}-{number}")));
-            flags.extend(
-                names
-                    .find(|name| nodes.iter().filter(is_other).all(|node| node.name != *name))
-                    .map(|name| format!("--name={name}")),
-            );
+            flags.push(format!("--name={name}"));
         }
         let request = InvitationRequest { role: Role::Member, uses: 1, ttl_s: INVITATION_TTL_S };
         let invitation: InvitationReply =
