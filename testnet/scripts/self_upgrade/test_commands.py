@@ -135,6 +135,10 @@ def test_forced_undo_does_not_wait_for_a_full_disk(cluster, releases):
     upgrade(n1, releases.good)
     with disk_filled(n2):
         upgrade(n1, "--undo", "--force", "--detach")
+        eventually("n3's request", lambda: n3.read("upgrade")["action"], "undo")
+        eventually(
+            "the others", lambda: [progress(host)["step"] for host in (n1, n3)], ["done"] * 2
+        )
         expect_build([n1, n3], releases.old)
     wait_for_state(hosts, "complete")
     expect_build([n2], releases.old)
@@ -149,6 +153,7 @@ def test_handover_restarts_only_the_services_that_mount_the_volume(cluster, rele
     project.sh("db", "echo kept >/data/row; sync")
     project_volume(cluster, project).wait_healthy(n1)
     db, web = project.start_times("db", "web")
+    n1.cli("node", "cordon", n1.name)
     [notice] = upgrade(n1, "--dry-run", releases.good)["notices"]
     assert ("shop-db" in notice, "shop-web" in notice) == (True, False)
 
@@ -157,6 +162,7 @@ def test_handover_restarts_only_the_services_that_mount_the_volume(cluster, rele
     eventually("the data", lambda: project.sh("db", "cat /data/row"), "kept")
     assert project.start_times("db") != [db]
     assert project.start_times("web") == [web]
+    assert project.nodes() == {"db": [n1.name], "web": [n1.name]}
 
 
 def test_damaged_record_and_binary(cluster, releases):

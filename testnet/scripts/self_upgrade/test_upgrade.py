@@ -72,6 +72,7 @@ def test_three_nodes_under_load(cluster, releases, capsys):
     with capsys.disabled():
         print(f"\nthe database's longest pause: {max(gaps):.1f} s")
     assert failures == []
+    assert [task["node_name"] for task in n1.items("ps", "-a", database.name)] == [n2.name]
     n1.cli("node", "uncordon", n2.name)
     assert web_pids() == web
     assert n1.cli("exec", database.name, "cat", "/data/starts").stdout.split() == ["started"] * 2

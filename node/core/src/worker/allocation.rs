@@ -236,6 +236,14 @@ impl Allocation {
         self.has_task() || self.pod.as_ref().is_some_and(|pod| pod.has_tasks())
     }
 
+    /// Whether its task runs, or is only between the two halves of a requested restart.
+    pub fn runs_or_resumes(&self) -> bool {
+        match &self.claim.state {
+            ClaimState::Waiting { last: TaskEnd::Lost { reason } } => reason == RESTARTED,
+            state => *state == ClaimState::Running,
+        }
+    }
+
     /// How long its task may take to end once it was told to, in milliseconds.
     pub fn grace_ms(&self) -> u64 {
         self.task.as_ref().map_or(STOP_GRACE_MS, |task| task.stop_grace_ms)

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::{Claim, ClaimState};
+use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy};
 use gossip_core::rendezvous;
@@ -358,8 +358,7 @@ pub(crate) fn placement(
     });
     let is_content = companions.users.is_empty()
         || companions.mirrors.iter().any(|used| {
-            super::records::mounters(view, used.id)
-                .any(|(own, _)| own.claim.state == ClaimState::Running)
+            super::records::mounters(view, used.id).any(|(own, _)| own.runs_or_resumes())
         });
     let is_reachable = |node: &NodeId| {
         candidates.contains(node) && !cluster.is_lost(node) && !failing.contains(node)

@@ -180,6 +180,7 @@ impl Allocations {
         // The sandbox was lost, so the first container has no network.
         if is_stopping
             && allocation.wants_sidecars()
+            && !allocation.is_restarting
             && !std::mem::replace(&mut allocation.parted, true)
         {
             out.push(Effect::Stop { id: id.clone(), grace_ms: allocation.grace_ms() });
