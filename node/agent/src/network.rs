@@ -13,6 +13,7 @@ pub(crate) mod certificates;
 mod commands;
 mod directory;
 mod floating;
+mod idle_tunnels;
 mod launch;
 mod liveness;
 mod plan;
@@ -230,6 +231,7 @@ fn faults(node: &str, status: &Status) -> impl Iterator<Item = Condition> {
 pub(crate) fn routes() -> Router<NetworkManager> {
     Router::new()
         .route("/v1/local/network/withdraw", post(withdrawal::local))
+        .route(idle_tunnels::PATH, axum::routing::get(idle_tunnels::local))
         .route(floating::PROBE_PATH, post(floating::probe))
 }
 

@@ -154,6 +154,7 @@ impl NetworkManager {
     pub(crate) async fn inspect_overlay(&self) -> Result<OverlayView, ServiceError> {
         update(self).await?;
         let directory = self.agent.store.read(Directory::of).await?;
+        let idle_peers = super::idle_tunnels::among(self, &directory.idle_peers).await;
         let seen = locked(&self.hub.seen).clone();
         let status = seen.status.and_then(Result::ok);
         let name_of = |block| {
@@ -195,7 +196,7 @@ impl NetworkManager {
             name_server: seen.name_server,
             unavailable: self.hub.obstacle.clone(),
             peers,
-            idle_peers: directory.idle_peers.iter().map(|peer| peer.name.clone()).collect(),
+            idle_peers,
             warnings: seen
                 .faults
                 .iter()
