@@ -172,12 +172,12 @@ def test_a_cluster_without_containers_takes_new_and_stopped_hosts(starling):
         for host in (first, second):
             wait_until("the idle tunnel", lambda host=host: host.read("overlay").get("idle_peers"))
         assert laptop.error("node", "add", third.login, "--", "--name", first.name) == "usage"
-        member = second.read("status")["node"]
-        second.cli("down")
         clone = "mkdir -p /var/lib/starling; cd /var/lib/starling; touch identity.key"
-        settings = first.shell("cat /var/lib/starling/settings.json")
+        settings = second.shell("cat /var/lib/starling/settings.json")
         clone += f"; printf %s {shlex.quote(settings)} >settings.json"
         with fault(third, clone, "rm /var/lib/starling/*"):
             assert laptop.error("node", "add", third.login) == "duplicate_identity"
+        member = second.read("status")["node"]
+        second.cli("down")
         added = laptop.json("node", "add", second.login, third.login, "--", "--new")["items"]
         assert [node["id"] == member for node in added] == [True, False]
