@@ -42,6 +42,8 @@ def pytest_configure(config: pytest.Config) -> None:
     for number in (signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     os.umask(0o022)
+    # Garbage collection takes a third of a short kubectl, Helm or Docker command.
+    os.environ.setdefault("GOGC", "400")
     if config.getoption("size") < 1:
         raise pytest.UsageError("--size must be positive")
     config.stash[STARTS] = ClientStarts()
@@ -72,7 +74,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if shard := config.getoption("shard"):
         selected = [item for item in selected if shard_of(item) in (None, shard)]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
-    items[:] = selected
+    # It has the longest files. If one started last, the other workers would be idle for minutes.
+    items[:] = sorted(selected, key=lambda item: item.path.parent.name != "replication")
 
 
 @pytest.hookimpl(wrapper=True)
