@@ -17,6 +17,7 @@
 //! agent then reconnects the running containers.
 
 mod api_relay;
+mod audit;
 mod daemon;
 mod dns;
 pub(super) mod filter;

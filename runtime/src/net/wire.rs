@@ -17,6 +17,8 @@ use netlink_packet_core::{
     NetlinkPayload, NetlinkSerializable, NlasIterator,
 };
 use netlink_sys::{Socket, SocketAddr};
+use rustix::io::Errno;
+use rustix::net::RecvFlags;
 use rustix::net::sockopt::{
     Timeout, set_socket_recv_buffer_size_force, set_socket_send_buffer_size_force,
     set_socket_timeout,
@@ -105,6 +107,24 @@ impl Wire {
             Ok(socket)
         };
         Ok(Self { socket: connect().map_err(WireError::Socket)?, sequence: 0 })
+    }
+
+    /// Receives the notifications of these groups. Such a socket must make no requests.
+    pub(super) fn subscribe(&self, groups: &[u32]) -> Result<(), WireError> {
+        groups.iter().try_for_each(|it| self.socket.add_membership(*it)).map_err(WireError::Socket)
+    }
+
+    /// An error counts as one, because it can stand for some that were lost.
+    pub(super) fn has_notification(&self) -> bool {
+        self.poll(RecvFlags::PEEK) != Err(Errno::AGAIN)
+    }
+
+    pub(super) fn discard_notifications(&self) {
+        while matches!(self.poll(RecvFlags::empty()), Ok(()) | Err(Errno::NOBUFS)) {}
+    }
+
+    fn poll(&self, flags: RecvFlags) -> Result<(), Errno> {
+        rustix::net::recv(&self.socket, &mut [0; 1][..], flags | RecvFlags::DONTWAIT).map(drop)
     }
 
     /// Asks for one thing, and waits for the kernel's yes or no.

@@ -11,19 +11,21 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
+use super::audit::AuditTimer;
 use super::daemon::SOCKET;
 use super::floating;
 use super::handover::Sockets;
 use super::host_ports::HostPorts;
 use super::host_routes::HostRoutes;
 use super::plan::{Config, FixedRange, Plan, Request, Start, Status, Update};
-use super::router::{self, AUDIT_EVERY, UPLINK};
+use super::router::{self, UPLINK};
 use crate::container::Publish;
 use crate::net::route::{self, Host};
 use crate::net::wire::Wire;
@@ -134,7 +136,7 @@ pub(crate) struct Session {
     /// The router's address on the bridge, once the host's routes lead there.
     uplink: Option<Ipv4Addr>,
     routes: HostRoutes,
-    audited: Instant,
+    audit_timer: AuditTimer,
     uncabled: Vec<String>,
     vouched: Option<BTreeSet<Subnet>>,
 }
@@ -173,7 +175,11 @@ impl Session {
             start(None)
         };
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
-        let mut wire = executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it))?;
+        let in_router = || executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it));
+        let (mut wire, listener) = (in_router()?, in_router()?);
+        let audit_timer = Wire::open(NETLINK_ROUTE)
+            .and_then(|host| AuditTimer::new([host, listener]))
+            .map_err(|it| chain(&it))?;
         let router = Host::look(&mut wire).map_err(|it| chain(&it))?;
         let plugged = router::plugged(&router, config.block);
         let (config, ports) = (config.clone(), HostPorts::default());
@@ -188,7 +194,7 @@ impl Session {
             ports,
             uplink: None,
             routes: HostRoutes::default(),
-            audited: Instant::now(),
+            audit_timer,
             uncabled: Vec::new(),
             vouched: None,
         })
@@ -288,6 +294,9 @@ impl Session {
                 .warnings
                 .push(format!("this host and its ingress ports cannot reach services: {why}"));
         }
+        if is_new {
+            self.audit_timer.note_change();
+        }
         status.host_networks.clone_from(self.routes.networks());
         Ok(status)
     }
@@ -295,7 +304,7 @@ impl Session {
     /// Compares the bridge, the router's interfaces and the host's routes with what they should be.
     /// Returns the router's address on the bridge.
     fn audit(&mut self, bridge: &Bridge) -> Result<Ipv4Addr, Box<dyn Error>> {
-        self.audited = Instant::now();
+        self.audit_timer.restart();
         self.uncabled = bridge.restore_links()?;
         self.uncabled.retain(|task| task != UPLINK_TASK);
         let router = Host::look(&mut self.wire)?;
@@ -343,7 +352,7 @@ impl Session {
     }
 
     pub(crate) fn is_audit_due(&self) -> bool {
-        self.audited.elapsed() >= AUDIT_EVERY
+        self.audit_timer.is_due()
     }
 
     pub(crate) fn release_addresses(&mut self, bridge: &Bridge) -> io::Result<()> {
