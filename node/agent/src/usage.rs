@@ -9,6 +9,7 @@ mod documents;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::id::{ContentHash, JobId, NodeId};
+use gossip_core::intent::JobIntent;
 use gossip_core::object::ObjectName;
 use gossip_core::object_ref::Retained;
 use gossip_core::resource_set::volume_name;
@@ -103,12 +104,45 @@ impl Usage {
 
     /// As it will be once the Kubernetes objects with these uids are deleted.
     pub(crate) fn without(reader: Reader<'_>, deleted: &BTreeSet<String>) -> Self {
+        Self::among(reader, reader.core.state().jobs(), deleted)
+    }
+
+    /// The users of these items. It may lack those of others. Only an image makes it read all finished jobs.
+    pub(crate) fn of_items(reader: Reader<'_>, items: &[Item]) -> Self {
+        let (state, mut origins) = (reader.core.state(), Vec::new());
+        if items.is_empty() {
+            return Self::default();
+        }
+        for item in items {
+            match item {
+                Item::Image(_) | Item::ImageName(_) => return Self::of(reader),
+                Item::Storage(origin) => origins.push(*origin),
+                Item::Volume { name, .. } => origins.extend(anonymous_owner(name)),
+                Item::Object(_) => {}
+            }
+        }
+        let origins = origins.iter().filter_map(|job| Some((job, state.job(job)?)));
+        let usage = Self::among(reader, state.relevant_jobs().chain(origins), &BTreeSet::new());
+        // A missing user would let its data be deleted, so every test checks the index.
+        if cfg!(debug_assertions) {
+            let all = Self::of(reader);
+            let is_complete = |item| usage.users(item).count() == all.users(item).count();
+            assert!(items.iter().all(is_complete), "the index lacks a user of one of {items:?}");
+        }
+        usage
+    }
+
+    fn among<'a>(
+        reader: Reader<'_>,
+        jobs: impl Iterator<Item = (&'a JobId, &'a JobIntent)>,
+        deleted: &BTreeSet<String>,
+    ) -> Self {
         let Reader { core, documents, .. } = reader;
         let is_deleted = |spec: &JobSpec| spec.document_id().is_some_and(|id| deleted.contains(id));
         let (state, mut usage) = (core.state(), Self::default());
         let mut containers = documents::Containers::of(documents);
         let mut projects = BTreeSet::new();
-        for (job, intent) in state.jobs().filter(|(_, intent)| !intent.removed) {
+        for (job, intent) in jobs.filter(|(_, intent)| !intent.removed) {
             let Some((_, spec)) = state.spec_of(job) else { continue };
             let is_over = core.is_over(job);
             if is_deleted(spec) || (is_over && !reader.can_run_again(job, spec)) {

@@ -44,11 +44,12 @@ pub(crate) async fn before_update(
 ) -> Result<(), ServiceError> {
     let original = name.clone();
     let wanted = move |reader @ Reader { core, .. }: Reader<'_>| {
-        let (state, usage) = (core.state(), Usage::of(reader));
+        let state = core.state();
         let versions = state.version_of(&original).into_iter().flat_map(|now| [Some(now), None]);
         let copies = versions.filter(|_| state.level() >= RETENTION).filter_map(|version| {
             let copy = Retained::Version(version).object(&original);
-            let is_needed = usage.is_used(&Item::Object(copy.clone()));
+            let item = [Item::Object(copy.clone())];
+            let is_needed = Usage::of_items(reader, &item).is_used(&item[0]);
             (is_needed && state.version_of(&copy).is_none()).then_some(copy)
         });
         copies.collect::<Vec<_>>()
@@ -105,8 +106,13 @@ fn review(reader: Reader<'_>) -> Review {
     if core.role_candidates(|card| card.level >= RETENTION).first() != Some(&core.me()) {
         return review;
     }
-    let usage = std::cell::LazyCell::new(|| Usage::of(reader));
-    for (_, body) in state.objects_of(Kind::Retained).filter_map(|object| object.current()) {
+    let retained = || state.objects_of(Kind::Retained).filter_map(|object| object.current());
+    let names = retained().flat_map(|(_, body)| {
+        let original = Retained::original(&body.object).map(|(_, original)| original);
+        original.into_iter().chain([body.object.clone()])
+    });
+    let usage = Usage::of_items(reader, &Vec::from_iter(names.map(Item::Object)));
+    for (_, body) in retained() {
         let Some((kind, original)) = Retained::original(&body.object) else { continue };
         let is_removed = state.version_of(&original).is_none();
         let is_removal = body.object == Retained::Removed.object(&original);

@@ -69,7 +69,10 @@ fn garbage(reader: Reader<'_>, mut owners: BTreeSet<JobId>) -> Garbage {
     if owners.is_empty() {
         return Garbage::default();
     }
-    let usage = Usage::of(reader);
+    let volumes = recorded().filter(|(origin, _)| owners.contains(origin));
+    let volumes = volumes.map(|(_, copy)| removal::item(copy));
+    let items: Vec<_> = owners.iter().copied().map(Item::Storage).chain(volumes).collect();
+    let usage = Usage::of_items(reader, &items);
     let unused = recorded().filter(|(origin, copy)| {
         owners.contains(origin)
             && copy.state != CopyState::Deleting

@@ -82,7 +82,8 @@ pub(crate) async fn answer(
     State(agent): State<Agent>,
     Json(mut items): Json<Vec<Item>>,
 ) -> Result<Json<Vec<Item>>, ServiceError> {
-    let usage = agent.store.read(Usage::of).await?;
+    let asked = items.clone();
+    let usage = agent.store.read(move |reader| Usage::of_items(reader, &asked)).await?;
     items.retain(|item| usage.users(item).any(|user| user.authors.contains(&agent.facts.node)));
     Ok(Json(items))
 }

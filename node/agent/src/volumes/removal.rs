@@ -33,11 +33,13 @@ pub(super) async fn settle(manager: &VolumeManager) -> Result<(), ServiceError> 
     let pending = |reader @ Reader { core, .. }: Reader<'_>| {
         let due = core.volume_copies().values().filter(|copy| !copy.unconfirmed.is_empty());
         let due: Vec<_> = due.take(confirm::ITEMS_MAX).cloned().collect();
-        (!due.is_empty()).then(|| (due, Usage::of(reader)))
+        let items: Vec<_> = due.iter().map(item).collect();
+        (!due.is_empty()).then(|| (due, Usage::of_items(reader, &items), items))
     };
-    let Some((copies, usage)) = manager.agent.store.read(pending).await? else { return Ok(()) };
+    let Some((copies, usage, items)) = manager.agent.store.read(pending).await? else {
+        return Ok(());
+    };
     let awaited: BTreeSet<_> = copies.iter().flat_map(|copy| &copy.unconfirmed).copied().collect();
-    let items = copies.iter().map(item).collect();
     let answers = confirm::ask(&manager.agent, &items, |node| awaited.contains(node)).await?;
     for (copy, item) in copies.iter().zip(&items) {
         // A user that another member accepted came after the removal, and means a new volume.

@@ -6,7 +6,7 @@ use super::State;
 use crate::id::JobId;
 use crate::intent::JobIntent;
 use crate::slot::SlotId;
-use crate::spec::{JobKind, JobSpec};
+use crate::spec::{JobKind, JobSpec, PROJECT_LABEL};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Progress {
@@ -29,10 +29,13 @@ impl Progress {
 
 fn matters_after_its_end(spec: &JobSpec) -> bool {
     spec.run_of.is_some()
-        || spec.project_service().is_some()
+        || spec.resumes.is_some()
+        || spec.labels.contains_key(PROJECT_LABEL)
         || spec.has_anonymous_volumes()
+        || spec.object_refs().next().is_some()
         || spec.groups.iter().any(|group| {
             group.volumes().next().is_some()
+                || group.networking().is_some_and(|it| !it.objects_in(&spec.namespace).is_empty())
                 || group.tasks.iter().any(|task| task.restart.is_some())
         })
 }
@@ -53,8 +56,9 @@ impl State {
             }
             _ => Some(0),
         };
-        let is_relevant =
-            settled.is_some() || spec.is_some_and(|(_, spec)| matters_after_its_end(spec));
+        let is_relevant = settled.is_some()
+            || self.apart.contains_key(job)
+            || spec.is_some_and(|(_, spec)| matters_after_its_end(spec));
         self.progress.forget(job);
         self.progress.unfinished.extend(settled.map(|settled| (*job, settled)));
         self.progress.relevant.extend(is_relevant.then_some(*job));
@@ -90,7 +94,8 @@ impl State {
         self.progress.unfinished.keys().filter_map(|job| self.jobs.get_key_value(job))
     }
 
-    /// Those, and the ended jobs that have volumes or a restart policy, or belong to a schedule or a project.
+    /// Those, and the ended jobs that refer to more than images and their own writable layers, that have a
+    /// restart policy or a conflict, or that belong to a schedule or a project.
     pub fn relevant_jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
         self.progress.relevant.iter().filter_map(|job| self.jobs.get_key_value(job))
     }
