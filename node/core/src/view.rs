@@ -43,6 +43,7 @@ use crate::worker::allocations::{Allocations, drain};
 use crate::worker::bidding::Bidding;
 
 pub use self::forecast::Question;
+pub use self::nodes::Presence;
 pub use self::opinion::Opinion;
 pub use self::outline::JobOutline;
 pub use self::task_state::{EndCause, LastEnd, TaskState};

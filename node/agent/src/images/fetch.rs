@@ -136,7 +136,7 @@ enum Unsure {
 }
 
 async fn holders(manager: &ImageManager, id: &Digest, tried: &mut Tried) -> Result<Found, Missing> {
-    let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await;
+    let nodes = manager.agent.store.look(|core, now| core.presences(now.moment)).await;
     let nodes = nodes.map_err(|gone| Missing {
         why: vec![gone.to_string()],
         for_now: true,
@@ -145,7 +145,7 @@ async fn holders(manager: &ImageManager, id: &Digest, tried: &mut Tried) -> Resu
     let path = format!("/v1/local/images?name={id}");
     let path = path.as_str();
     let (ready, silent): (Vec<_>, Vec<_>) =
-        nodes.into_iter().filter(|node| !node.me).partition(|node| node.state == "ready");
+        nodes.into_iter().filter(|node| !node.me).partition(|node| node.is_ready);
     let asked = ready.into_iter().map(|node| async move {
         let answer =
             peer::document::<HeldImages>(&manager.agent, node.id, path, LIST_BYTES_MAX).await;

@@ -327,9 +327,9 @@ impl ImageManager {
         principal: &Principal,
         wish: Prune,
     ) -> Result<RemovedImages, ServiceError> {
-        let nodes = self.agent.store.look(|core, now| core.node_views(now.moment)).await?;
+        let nodes = self.agent.store.look(|core, now| core.presences(now.moment)).await?;
         let (ready, silent): (Vec<_>, Vec<_>) =
-            nodes.into_iter().partition(|node| node.me || node.state == "ready");
+            nodes.into_iter().partition(|node| node.me || node.is_ready);
         let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));
         let path = format!("/v1/local/images/prune?all={}{unused}", wish.all);
         let nodes = ready.into_iter().map(|node| (node.id, node.name)).collect();

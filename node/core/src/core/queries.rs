@@ -24,7 +24,9 @@ use crate::effect::Reply;
 use crate::jobs::cron;
 use crate::policy::{admission, job_status, quota, rollback};
 use crate::problems::Condition;
-use crate::view::{Ended, Freshness, JobOutline, JobView, NodeView, Opinion, Question, TaskView};
+use crate::view::{
+    Ended, Freshness, JobOutline, JobView, NodeView, Opinion, Presence, Question, TaskView,
+};
 use crate::worker::allocation::Allocation;
 use crate::worker::ledger::{AllocationId, Ledger};
 
@@ -275,6 +277,11 @@ impl Core {
     /// All nodes, by name.
     pub fn node_views(&self, now: Moment) -> Vec<NodeView> {
         self.view().node_views(now)
+    }
+
+    /// The same with only what a request to all members needs.
+    pub fn presences(&self, now: Moment) -> Vec<Presence> {
+        self.view().presences(now)
     }
 
     /// All that are no members any more, by name.

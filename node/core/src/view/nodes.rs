@@ -1,5 +1,7 @@
 //! Builds the node listing.
 
+use std::time::Duration;
+
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
@@ -9,6 +11,18 @@ use super::{Freshness, NodeView, View};
 use crate::cluster::verdicts;
 use crate::policy::volumes::moves;
 use crate::worker::allocations::drain;
+
+const READY: &str = "ready";
+
+/// A member, and whether it can be asked.
+#[derive(Clone, Debug)]
+pub struct Presence {
+    pub id: NodeId,
+    pub name: String,
+    pub me: bool,
+    pub is_ready: bool,
+    pub silence: Duration,
+}
 
 impl View<'_> {
     /// How fresh this node's view is.
@@ -45,6 +59,32 @@ impl View<'_> {
         views
     }
 
+    /// All nodes, by name. Unlike their views, this does not depend on the number of tasks.
+    pub(crate) fn presences(self, now: Moment) -> Vec<Presence> {
+        let presence = |(id, card): (&NodeId, &NodeCard)| Presence {
+            id: *id,
+            name: card.name.clone(),
+            me: *id == self.cluster.me(),
+            is_ready: self.node_state(id) == READY,
+            silence: self.cluster.silence(id, now).unwrap_or_default(),
+        };
+        let mut all: Vec<_> = self.cluster.state().nodes().map(presence).collect();
+        all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        all
+    }
+
+    fn node_state(self, id: &NodeId) -> &'static str {
+        match self.cluster.state().standing_of(id) {
+            Standing::Removed(_) => "removed",
+            Standing::Orphaned(_) => "ungranted",
+            Standing::Good => match self.cluster.judged_of(id) {
+                Some(judged) => verdicts::word(judged.opinion),
+                None if self.cluster.is_lost(id) => "silent",
+                None => READY,
+            },
+        }
+    }
+
     fn node_view(self, now: Moment, id: &NodeId, card: &NodeCard) -> NodeView {
         let me = *id == self.cluster.me();
         let (free, details) = match self.cluster.advert_of(id).filter(|_| !self.cluster.is_lost(id))
@@ -58,21 +98,12 @@ impl View<'_> {
         };
         let declines = self.cluster.declines(id);
         let judged = self.cluster.judged_of(id);
-        let state = match self.cluster.state().standing_of(id) {
-            Standing::Removed(_) => "removed",
-            Standing::Orphaned(_) => "ungranted",
-            Standing::Good => match &judged {
-                Some(judged) => verdicts::word(judged.opinion),
-                None if self.cluster.is_lost(id) => "silent",
-                None => "ready",
-            },
-        };
         let claims = self.cluster.state().held_by(id).collect::<Vec<_>>();
         NodeView {
             id: *id,
             name: card.name.clone(),
             me,
-            state: state.to_owned(),
+            state: self.node_state(id).to_owned(),
             declines,
             cordoned: card.cordoned,
             draining: claims.iter().any(|claim| drain::is_to_leave(self.cluster, id, claim))

@@ -40,7 +40,7 @@ pub(super) async fn take(
     whom: Whom,
     meant: Option<&str>,
 ) -> Result<Census, Gone> {
-    let nodes = manager.agent.store.look(|core, now| core.node_views(now.moment)).await?;
+    let nodes = manager.agent.store.look(|core, now| core.presences(now.moment)).await?;
     let query = meant.map_or(String::new(), |text| format!("?name={}", segment(text)));
     let path = format!("/v1/local/images{query}");
     let path = path.as_str();
@@ -48,8 +48,8 @@ pub(super) async fn take(
         nodes.into_iter().filter(|node| whom == Whom::All || !node.me).map(|node| async move {
             let answer = if node.me {
                 own(manager, meant.map(str::to_owned)).await.map_err(|error| chain(&error))
-            } else if node.state != "ready" {
-                Err(format!("unreachable for {}s", node.heard_ms.map_or(0, |ms| ms / 1000)))
+            } else if !node.is_ready {
+                Err(format!("unreachable for {}s", node.silence.as_secs()))
             } else {
                 let held = peer::document(&manager.agent, node.id, path, LIST_BYTES_MAX).await;
                 held.map(|held: HeldImages| held.items).map_err(|error| error.to_string())
