@@ -2,15 +2,22 @@
 
 import json
 import os
+import subprocess
+import time
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from ..cluster import Setup, load_busybox
-from ..common import run, wait_until
+from ..common import apt_install, run, wait_until
 from ..common.hosts import Host
 
-SETUP = Setup(hosts=[Host], prepare=load_busybox)
+SETUP = Setup(hosts=[Host], install=lambda: apt_install("strace"), prepare=load_busybox)
+CRON_RUNS = 6
+# It needs five. On a busy machine its start and its later events get flushes of their own.
+FLUSHES_PER_RUN = 7
+AUDIT_EVERY_S = 4
 # The check counts its runs in memory.
 CHECK = ["--health-cmd=echo >>/dev/shm/checks", "--health-interval=200ms"]
 
@@ -47,6 +54,50 @@ def test_passing_checks_and_a_pending_replica_write_nothing(cluster):
     counter = host.path(Path(f"/proc/{pid}/root/dev/shm/checks"))
     wait_until("a check", counter.exists)
     wait_until("the writes of the start to end", writes_nothing, 120)
+
+
+@contextmanager
+def traced(cluster, calls):
+    """Yield a list that has the agent's system calls of these kinds once the block ends."""
+    host, output, lines = cluster.first, cluster.scratch / "calls", []
+    pid = host.read("status")["pid"]
+    strace = ["strace", f"--output={output}", "-fz", f"--trace={calls}", f"--attach={pid}"]
+    with subprocess.Popen([*host.prefix, *strace], stderr=subprocess.PIPE, text=True) as tracer:
+        try:
+            assert "attached" in tracer.stderr.readline()
+            yield lines
+        finally:
+            run(*host.prefix, "pkill", "-f", f"^strace --output={output}")
+            tracer.communicate(timeout=60)
+    lines.extend(line for line in output.read_text().splitlines() if " = " in line)
+
+
+def test_flushes_of_a_cron_run(cluster):
+    host, runs = cluster.first, cluster.scratch / "runs"
+    runs.touch()
+    runs.chmod(0o666)
+    script = f"echo >>{runs}"
+    host.cli("run", "--name=tick", "--cron=*/3 * * * * *", "--exec", "--", "sh", "-c", script)
+    wait_until("a run", lambda: runs.stat().st_size)
+    with traced(cluster, "fsync,fdatasync,syncfs") as flushes:
+        first = runs.stat().st_size
+        wait_until("more runs", lambda: runs.stat().st_size >= first + CRON_RUNS, interval=0.2)
+    assert CRON_RUNS <= len(flushes) <= (CRON_RUNS + 1) * FLUSHES_PER_RUN, flushes
+
+
+def test_unchanged_network_is_not_listed(cluster):
+    host = cluster.first
+    host.cli("run", "-d", "--name=web", "--stop-signal=KILL", "busybox", "sleep", "999")
+    wait_until("the task", lambda: host.processes("sleep", "999"))
+
+    def lists_links():
+        with traced(cluster, "sendto") as requests:
+            time.sleep(2 * AUDIT_EVERY_S)
+        dumps = [line for line in requests if "RTM_GETLINK" in line and "DUMP" in line]
+        # The check of the firewall asks only for bridges.
+        return any("IFLA_LINKINFO" not in line for line in dumps)
+
+    wait_until("the audits of the start to end", lambda: not lists_links())
 
 
 def test_the_log_is_rotated(cluster):

@@ -66,11 +66,12 @@ impl Events {
                 return;
             }
             let more = async {
-                tokio::time::sleep(WRITE_EVERY).await;
                 match result {
                     Ok(()) => _ = live.recv().await,
                     Err(error) => tracing::debug!(%error, "cannot store the events"),
                 }
+                // The events of a short task then share one flush.
+                tokio::time::sleep(WRITE_EVERY).await;
             };
             stop.run_until_cancelled(more).await;
         }

@@ -26,6 +26,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const LEAK_RATE: u64 = 512 << 10;
 /// A host without tasks, and each task while their total is steady, are measured this often.
 const STEADY_INTERVAL: Duration = Duration::from_secs(20);
+/// With many tasks, each adds this much to that interval, which bounds the cost on an idle node.
+const STEADY_INTERVAL_PER_TASK: Duration = Duration::from_millis(500);
 /// How long a victim may take to free its memory before the next one is chosen.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
@@ -89,7 +91,9 @@ impl Guard {
     /// Returns the time until the next step.
     async fn step(&mut self, agent: &Agent) -> Result<Duration, Gone> {
         let (active, reserve) = (agent.runtime.active_tasks(), agent.facts.reserved_memory);
-        let is_due = self.measured.is_none_or(|(at, _)| at.elapsed() >= STEADY_INTERVAL);
+        let tasks = u32::try_from(active.len()).unwrap_or(u32::MAX);
+        let steady = STEADY_INTERVAL.max(STEADY_INTERVAL_PER_TASK * tasks);
+        let is_due = self.measured.is_none_or(|(at, _)| at.elapsed() >= steady);
         let is_idle = active.is_empty() && self.groups.is_empty() && self.reported.available > 0;
         if is_idle && !is_due {
             return Ok(super::INTERVAL);
