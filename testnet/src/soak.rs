@@ -25,16 +25,16 @@ use crate::rig::{self, Rig};
 /// Hosts that stay; one more comes and goes.
 pub(crate) const STAYING: usize = 3;
 
-/// What is weighed, and by how much beyond a tenth it may differ without having grown. The first
-/// three are of the agent and its keeper.
-pub(crate) const WEIGHTS: [(&str, f64); 7] = [
-    ("anonymous memory, MiB", 0.0),
-    ("file descriptors", 2.0),
-    ("threads", 2.0),
-    ("processes", 2.0),
-    ("files", 8.0),
-    ("disk, MiB", 0.0),
-    ("state, MiB", 0.25),
+/// What is weighed, with the factor and the amount by which it may rise without having grown. The
+/// first three are of the agent and its keeper.
+pub(crate) const WEIGHTS: [(&str, f64, f64); 7] = [
+    ("anonymous memory, MiB", 1.1, 0.0),
+    ("file descriptors", 1.05, 2.0),
+    ("threads", 1.05, 2.0),
+    ("processes", 1.05, 2.0),
+    ("files", 1.05, 8.0),
+    ("disk, MiB", 1.1, 0.0),
+    ("state, MiB", 1.05, 0.25),
 ];
 
 /// The hosts after one round.
@@ -56,12 +56,13 @@ pub(crate) struct Trend {
 impl Trend {
     pub(crate) fn of(samples: &[Sample], host: usize, weight: usize) -> Self {
         let all: Vec<_> = samples.iter().map(|it| it.hosts[host][weight]).collect();
-        let fifth_before =
-            |end: usize| all[end.saturating_sub(all.len().div_ceil(5))..end].to_vec();
+        let third_before =
+            |end: usize| all[end.saturating_sub(all.len().div_ceil(3))..end].to_vec();
         let ends = [all.len().div_ceil(2), all.len()];
-        let both = |percent| ends.map(|end| at(fifth_before(end), percent).unwrap_or(0.0));
+        let both = |percent| ends.map(|end| at(third_before(end), percent).unwrap_or(0.0));
         // What is cleared now and then has grown only if its lows and its highs have.
-        let rose = |[middle, end]: [f64; 2]| end > middle * 1.1 + WEIGHTS[weight].1;
+        let (_, factor, amount) = WEIGHTS[weight];
+        let rose = |[middle, end]: [f64; 2]| end > middle * factor + amount;
         let [middle, end] = both(50);
         Self { middle, end, is_flat: !(rose(both(0)) && rose(both(100))) }
     }
@@ -131,7 +132,7 @@ mod tests {
             };
             Trend::of(&Vec::from_iter((0..90).map(f64::from).map(sample)), 0, 1).is_flat
         };
-        assert!(is_flat(|round| round.min(30.0)) && is_flat(|round| 20.0 + round % 15.0));
+        assert!(is_flat(|round| round.min(30.0)) && is_flat(|round| 20.0 + round % 25.0));
         assert!(!is_flat(|round| 30.0 + round / 6.0));
     }
 }

@@ -165,7 +165,16 @@ def test_handover_restarts_only_the_services_that_mount_the_volume(cluster, rele
     assert project.nodes() == {"db": [n1.name], "web": [n1.name]}
 
 
-def test_damaged_record_and_binary(cluster, releases):
+def flip_last_bit(content):
+    return content[:-1] + bytes([content[-1] ^ 1])
+
+
+def truncate(content):
+    return content[: len(content) // 2]
+
+
+@pytest.mark.parametrize("damage", [flip_last_bit, truncate])
+def test_damaged_record_and_binary(cluster, releases, damage):
     n1, n2, n3 = hosts = cluster.hosts
     upgrade(n1, releases.good)
     for host, pattern in ((n2, "state.json"), (n3, f"*{releases.new.commit}/starling")):
@@ -173,7 +182,7 @@ def test_damaged_record_and_binary(cluster, releases):
         [path] = host.path(host.data / "releases").glob(pattern)
         content = path.read_bytes()
         path.unlink()
-        path.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+        path.write_bytes(damage(content))
         path.chmod(0o755)
         host.up()
     wait_for_trial(n3, releases.new)

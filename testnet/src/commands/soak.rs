@@ -27,7 +27,7 @@ pub(crate) fn run(dir: &Path, args: &Soak) -> Result<Report, Complaint> {
     }
     let mut rows = vec![cells(["MIDDLE -> END", "h1", "h2", "h3", ""])];
     let (mut trends, mut grown) = (serde_json::Map::new(), Vec::new());
-    for (weight, (name, _)) in WEIGHTS.into_iter().enumerate() {
+    for (weight, (name, ..)) in WEIGHTS.into_iter().enumerate() {
         let all: Vec<_> = (0..STAYING).map(|host| Trend::of(&samples, host, weight)).collect();
         let is_flat = all.iter().all(|it| it.is_flat);
         let each = all.iter().map(|it| format!("{:.1} -> {:.1}", it.middle, it.end));
