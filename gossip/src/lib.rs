@@ -30,7 +30,7 @@ mod transport;
 pub mod trial;
 mod watch;
 
-pub use admission::identity::{IdentityError, load_identity};
+pub use admission::identity::{FILE as IDENTITY_FILE, IdentityError, load_identity};
 pub use admission::join::JoinError;
 pub use alarm::Alarm;
 pub use api::{

@@ -25,3 +25,5 @@ mod tasks;
 pub mod upgrades;
 pub mod usage;
 mod volumes;
+
+pub use gossip::IDENTITY_FILE;

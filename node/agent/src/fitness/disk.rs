@@ -15,7 +15,7 @@ use crate::agent::symptoms::DiskWait;
 use crate::host::usage::{FULL_BELOW_BYTES, Space};
 
 /// A file that is always there. It is never written.
-const PROBED: &str = "identity.key";
+const PROBED: &str = gossip::IDENTITY_FILE;
 const FULL_UNTIL_BYTES: u64 = FULL_BELOW_BYTES / 4 * 5;
 /// A later result is reported with the next probe.
 const ANSWER_WITHIN: Duration = Duration::from_millis(200);

@@ -69,7 +69,7 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         .ok()
         .filter(|seconds| TRIAL_RANGE_S.contains(seconds))
         .ok_or_else(|| invalid("a trial lasts from 5 s to 1 h"))?;
-    let state = view(core).state;
+    let UpgradeView { state, action: last_action, release: last_build, .. } = view(core);
     let open = current(core)
         .filter(|_| state != UpgradeState::Finalized)
         .and_then(|upgrade| upgrade.release);
@@ -80,13 +80,13 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
         }
         (Action::Undo, None)
             if open.is_none()
-                || (state == UpgradeState::Complete && view(core).action == Some(Action::Undo)) =>
+                || (state == UpgradeState::Complete && last_action == Some(Action::Undo)) =>
         {
             return Err(refused("there is no upgrade to undo, or it is finalized"));
         }
         (Action::Daemons, None)
             if matches!(state, UpgradeState::Running | UpgradeState::Failed)
-                && view(core).action != Some(Action::Daemons) =>
+                && last_action != Some(Action::Daemons) =>
         {
             return Err(refused("an upgrade has not finished"));
         }
@@ -96,7 +96,7 @@ fn plan(core: &Core, request: UpgradeRequest) -> Result<(Upgrade, Vec<ReleaseFil
     // The same build may come with another signature or more architectures.
     let build =
         release.as_ref().and_then(|signed| Manifest::parse(signed.manifest.as_bytes()).ok());
-    let is_same = build.map(|manifest| manifest.build) == view(core).release;
+    let is_same = build.map(|manifest| manifest.build) == last_build;
     earlier.finalized += u32::from(state == UpgradeState::Finalized);
     earlier.complete += u32::from(
         state == UpgradeState::Finalized || (state == UpgradeState::Complete && !is_same),

@@ -45,7 +45,7 @@ pub(crate) const ABOUT_RESTORE: &str = "The target host must have no agent or da
 /// What is in the archive, in this order; what a host does not have is empty.
 const FILES: [&str; 4] = ["settings.json", "registries.json", JOURNAL, KEY];
 const JOURNAL: &str = "journal.redb";
-const KEY: &str = "identity.key";
+const KEY: &str = starling_agent::IDENTITY_FILE;
 
 /// What every host has.
 const NEEDED: [&str; 2] = [JOURNAL, KEY];

@@ -28,7 +28,7 @@ fn scan(words: &[OsString]) -> (Option<&str>, Option<PathBuf>) {
     }
     // It may be an argument of the task.
     let has_task = matches!(command, Some("run" | "exec" | "compose"));
-    let data = data.filter(|path| !has_task || path.join("identity.key").exists());
+    let data = data.filter(|path| !has_task || path.join(starling_agent::IDENTITY_FILE).exists());
     (command, data.or_else(|| std::env::var_os("STARLING_DATA").map(PathBuf::from)))
 }
 

@@ -97,7 +97,8 @@ impl Places {
 
     /// The same, but an empty data directory, such as a new disk, does not count.
     pub(crate) fn is_member(&self) -> bool {
-        self.data.join("identity.key").try_exists().unwrap_or(true) || self.socket_to_ask().exists()
+        self.data.join(starling_agent::IDENTITY_FILE).try_exists().unwrap_or(true)
+            || self.socket_to_ask().exists()
     }
 
     /// Where a client asks: the user's own agent, else the host's.
