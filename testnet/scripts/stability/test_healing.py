@@ -104,7 +104,8 @@ def test_settings(cluster):
 
     n1.cli("cluster", "configure", "--lost-after=20s", "--isolation-delay=1h")
     n1.cli("cluster", "configure", "--flap-delay=0", "--group-alerts=false")
-    changed = dict(zip(DEFAULTS, (20, 3600, 0, False, 1), strict=True))
+    changed = DEFAULTS | {"lost_after_s": 20, "isolation_delay_s": 3600}
+    changed |= {"flap_delay_s": 0, "group_alerts": False}
     eventually("the settings on another node", lambda: n2.read("settings"), changed)
     with partitioned(n3):
         stays("n3 is lost", lambda: is_lost(n2, n3), False, 7)
