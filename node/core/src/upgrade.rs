@@ -21,7 +21,7 @@ pub struct Member {
     pub name: String,
     pub step: Step,
     pub is_reachable: bool,
-    /// It has reported why it cannot complete its step.
+    /// It has reported why it cannot complete its step, or its disk takes no writes.
     pub is_stuck: bool,
     pub holds_address: bool,
 }
@@ -38,6 +38,24 @@ pub fn progress(card: &NodeCard, attempt: u32) -> Option<&Progress> {
     card.software.as_ref()?.progress.as_ref().filter(|progress| progress.attempt == attempt)
 }
 
+/// Why the node that asks must not restart. `upgrade` is its attempt, if this node follows it.
+///
+/// A node whose disk takes no writes does not learn how the others go on, so it speaks only of its own
+/// step and its volumes. If it has missed the attempt, the other node sees it as `Fetching`.
+pub fn objection(core: &Core, upgrade: Option<&Upgrade>, node: &NodeId) -> Option<String> {
+    let is_stale = core.may_be_stale(&core.me());
+    let Some(upgrade) = upgrade else {
+        return (!is_stale).then(|| "it follows another upgrade".to_owned());
+    };
+    let mut order = Order::of(core, upgrade);
+    for (id, member) in &mut order.members {
+        if is_stale && id != node && *id != core.me() {
+            member.step = Step::Done;
+        }
+    }
+    order.obstacle(node)
+}
+
 impl Order {
     pub fn of(core: &Core, &Upgrade { attempt, is_forced, .. }: &Upgrade) -> Self {
         let member = |(node, card): (&NodeId, &NodeCard)| {
@@ -48,8 +66,8 @@ impl Order {
                     name: card.name.clone(),
                     step: progress(card, attempt).map_or(unreported, |progress| progress.step),
                     is_reachable: !core.is_lost(node),
-                    is_stuck: progress(card, attempt)
-                        .is_some_and(|progress| progress.note.is_some()),
+                    is_stuck: core.may_be_stale(node)
+                        || progress(card, attempt).is_some_and(|progress| progress.note.is_some()),
                     holds_address: card
                         .overlay
                         .iter()

@@ -130,10 +130,13 @@ def test_finalization_beats_a_concurrent_undo(cluster, releases):
     expect_build(hosts, releases.new)
 
 
-def test_forced_undo_does_not_wait_for_a_full_disk(cluster, releases):
+@pytest.mark.parametrize("misses_request", [False, True])
+def test_forced_undo_does_not_wait_for_a_full_disk(cluster, releases, misses_request):
     n1, n2, n3 = hosts = cluster.hosts
     upgrade(n1, releases.good)
     with disk_filled(n2):
+        if misses_request:
+            wait_for_problem(n1, "disk_full", n2.name, TIMEOUT)
         upgrade(n1, "--undo", "--force", "--detach")
         eventually("n3's request", lambda: n3.read("upgrade")["action"], "undo")
         eventually(

@@ -13,7 +13,7 @@ use gossip_core::upgrade::{
 use starling_api::remote::is_older;
 use starling_core::Core;
 use starling_core::effect::Input;
-use starling_core::upgrade::Order;
+use starling_core::upgrade::{Order, objection};
 use tokio::time::{sleep, timeout};
 
 use super::staging::Unstaged;
@@ -38,9 +38,8 @@ pub(super) async fn obstacle(
     Extension(Member(node)): Extension<Member>,
     Path(attempt): Path<u32>,
 ) -> Result<Json<Option<String>>, ServiceError> {
-    let look = move |core: &Core, _| match current(core) {
-        Some(upgrade) if upgrade.attempt == attempt => Order::of(core, &upgrade).obstacle(&node),
-        _ => Some("it follows another upgrade".to_owned()),
+    let look = move |core: &Core, _| {
+        objection(core, current(core).filter(|upgrade| upgrade.attempt == attempt).as_ref(), &node)
     };
     let busy = upgrades.is_busy.load(Ordering::SeqCst).then(|| "it is being upgraded".to_owned());
     Ok(Json(busy.or(upgrades.agent.store.look(look).await?)))

@@ -220,6 +220,10 @@ impl Core {
         self.cluster.conditions(node)
     }
 
+    pub(crate) fn may_be_stale(&self, node: &NodeId) -> bool {
+        self.cluster.may_be_stale(node)
+    }
+
     /// Whether a peer's advert shows that it knows neither conditions nor the cluster's settings.
     pub fn predates_settings(&self, node: &NodeId) -> bool {
         self.cluster.predates_settings(node)
