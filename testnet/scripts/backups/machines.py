@@ -92,3 +92,18 @@ def restic_delayed(host: Host, word: str) -> Iterator[Callable[[], object]]:
             yield lambda: wait_until("restic", arrived.exists, 120, interval=0.05)
         finally:
             gate.unlink()
+
+
+@contextmanager
+def restic_deadlocked(host: Host) -> Iterator[Path]:
+    """Make the first `restic backup` print progress forever. Yields the file with its pid."""
+    directory = Path(tempfile.mkdtemp(dir=host.directory))
+    pid, script = directory / "pid", directory / "script"
+    restic = shutil.copy("/usr/bin/restic", directory)
+    # Without new processes, whose start would count as work.
+    program = """$| = 1; while (1) { printf qq({"message_type":"status"%999s}\\n); sleep 1 }"""
+    hang = f"[ -e {pid} ] || {{ echo $$ >{pid}; exec perl -e '{program}'; }}"
+    script.write_text(f'#!/bin/sh\ncase "$*" in *source=*) {hang};; esac\nexec {restic} "$@"\n')
+    script.chmod(0o755)
+    with restic_replaced(host, script):
+        yield pid

@@ -6,7 +6,7 @@ from ..common import run
 from ..compose.steps import cut_power, error_of
 from ..volumes.steps import expect_error
 from ..volumes.tree import MIB
-from .machines import restic_replaced
+from .machines import restic_deadlocked, restic_replaced
 from .repositories import path_repository
 from .steps import back_up, backup_ids, configure, expect_warning, new_volume, restore_copy
 
@@ -53,6 +53,15 @@ def test_unreachable_node_makes_it_partial(cluster, repository):
     assert "distant" in str(report["failures"])
     expect_warning(cluster, shown=True)
     assert (restore_copy(cluster, "near", report["id"]) / "rows").read_text() == "old"
+
+
+def test_deadlocked_restic_is_killed_and_repeated(cluster, repository):
+    n1 = cluster.first
+    new_volume(cluster, n1)
+    with restic_deadlocked(n1) as pid:
+        report = back_up(n1)
+    assert run(*n1.prefix, "test", "-e", f"/proc/{int(pid.read_text())}", check=False).returncode
+    assert (restore_copy(cluster, "ledger", report["id"]) / "rows").read_text() == "old"
 
 
 def test_full_repository_keeps_the_last_backup(cluster):

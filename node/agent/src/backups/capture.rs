@@ -29,6 +29,7 @@ use super::inventory::overlap;
 use super::manifest::{Content, DELETED, IMAGE_FILE, Outcome, Source};
 use super::operation::Progress;
 use super::restic::{Restic, Site};
+use super::restic_errors::STALLED;
 use super::{Backups, blocking, cause, failed};
 use crate::error::ServiceError;
 use crate::host::grants::{Grants, resolve};
@@ -95,10 +96,13 @@ pub(super) async fn estimate(
 
 impl Capture<'_> {
     async fn group(&self, indices: BTreeSet<usize>, outcomes: &mut [Outcome]) {
-        for method in [Method::Incremental, Method::Incremental, Method::Full] {
+        let methods = [Method::Incremental, Method::Incremental, Method::Full];
+        for (attempt, method) in methods.into_iter().enumerate() {
             let (opened, group) = self.open_group(&indices, outcomes).await;
             let results = match group.save(method).await.map_err(cause) {
                 Ok(None) => continue,
+                // The next attempt succeeds, or reports the error that restic has swallowed.
+                Err(why) if why.contains(STALLED) && attempt == 0 => continue,
                 Ok(Some(contents)) => contents.into_iter().map(Outcome::Saved).collect(),
                 Err(why) => vec![Outcome::Failed(why); opened.len()],
             };

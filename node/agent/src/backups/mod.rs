@@ -23,6 +23,7 @@ mod restic_errors;
 mod restore;
 mod restore_jobs;
 mod run;
+mod stall;
 pub(crate) mod status;
 mod unpack;
 

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
@@ -18,7 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use super::operation::Progress;
 use super::relay::Relay;
-use super::restic_errors::{Errors, Fault};
+use super::restic_errors::{Errors, Fault, STALLED};
+use super::stall::{STALLED_AFTER, stalled};
 use super::{cause, failed};
 use crate::agent::Agent;
 use crate::error::ServiceError;
@@ -42,6 +44,7 @@ const INHERITED: [&str; 11] = [
 const OPEN_WITHIN: Duration = Duration::from_secs(45);
 const LIST_WITHIN: Duration = Duration::from_secs(300);
 const RUN_WITHIN: Duration = Duration::from_secs(72 * 3600);
+const EXIT_WITHIN: Duration = Duration::from_secs(5);
 const PROGRESS_EVERY: Duration = Duration::from_secs(3);
 const OUTPUT_BYTES_MAX: u64 = 1 << 30;
 
@@ -258,12 +261,14 @@ impl Restic {
         let (stdout, stderr, mut errors, mut output) =
             (child.stdout.take(), child.stderr.take(), Errors::default(), Vec::new());
         let (status, began) = (tokio::sync::watch::Sender::new(Message::default()), Instant::now());
+        let (pid, status_bytes) = (child.id(), AtomicU64::new(0));
         let read_output = async {
             let mut lines = BufReader::new(stdout?.take(OUTPUT_BYTES_MAX)).split(b'\n');
             while let Some(line) = lines.next_segment().await.ok()? {
                 match line.starts_with(br#"{"message_type":"status""#) {
                     true => {
-                        _ = status.send_replace(serde_json::from_slice(&line).unwrap_or_default())
+                        status_bytes.fetch_add(line.len() as u64 + 1, Ordering::Relaxed);
+                        status.send_replace(serde_json::from_slice(&line).unwrap_or_default());
                     }
                     false => output.extend([line, vec![b'\n']].concat()),
                 }
@@ -294,15 +299,21 @@ impl Restic {
             }
         };
         let ended = tokio::select! {
-            (ended, ..) = futures::future::join3(child.wait(), read_output, read_errors) => Some(ended.map_err(failed)?),
-            _ = timeout(limit, report) => None,
+            (ended, ..) = futures::future::join3(child.wait(), read_output, read_errors) => Ok(ended.map_err(failed)?),
+            _ = timeout(limit, report) => Err(format!("no result after {} s", limit.as_secs())),
+            () = stalled(pid, &status_bytes) => Err(format!("{STALLED} {} s", STALLED_AFTER.as_secs())),
         };
-        match ended {
-            Some(status) if errors.text().is_empty() => errors.add(&status.to_string()),
-            Some(_) => {}
-            None => errors.add(&format!("no result after {} s", limit.as_secs())),
+        match &ended {
+            Ok(status) if errors.text().is_empty() => errors.add(&status.to_string()),
+            Ok(_) => {}
+            Err(why) => {
+                // Its lock counts as stale only once the process is gone. A hung disk may delay that.
+                let _unkillable = timeout(EXIT_WITHIN, child.kill()).await;
+                errors.add(why);
+            }
         }
-        Ok(Ended { output, fault: errors.fault(ended.and_then(|status| status.code())), errors })
+        let code = ended.ok().and_then(|status| status.code());
+        Ok(Ended { output, fault: errors.fault(code), errors })
     }
 
     pub(super) async fn check_access(&self) -> Result<(), ServiceError> {

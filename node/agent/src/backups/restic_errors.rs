@@ -11,6 +11,7 @@ use crate::error::ServiceError;
 pub(super) const NO_SPACE: &str = "restic has run out of space";
 pub(super) const NO_SPACE_HINT: &str = "delete backups with `starling backup rm`, lower the retention, or enlarge the repository; also check the node's own disk";
 pub(super) const DAMAGE: &str = "restic finds data missing or damaged";
+pub(super) const STALLED: &str = "it has done no work for";
 const LINES_KEPT: usize = 4;
 const PACKS_MAX: usize = 256;
 
