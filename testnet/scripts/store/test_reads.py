@@ -13,6 +13,7 @@ import pytest
 
 from ..common import run, wait_until
 from ..docker.client import Client, install_tools
+from ..frameworks.wire import bearer, request
 from ..kubernetes.kubectl import manifest
 from .steps import (
     MARATHON_PORT,
@@ -28,6 +29,7 @@ from .steps import (
 JOBS_READ = "starling_store_jobs_read_total"
 LISTINGS = "starling_store_listings_total"
 IDLE_CONTAINERS = 100
+FINISHED_JOBS = 100
 
 pytestmark = [pytest.mark.breadth, pytest.mark.destroys_cluster]
 
@@ -124,6 +126,30 @@ def test_unrelated_jobs_add_no_reads(cluster, unrelated):
     add_unrelated_jobs(cluster, unrelated)
     beside = measure()
     assert all(0 < beside[request] <= alone[request] for request in alone), (alone, beside)
+
+
+def test_finished_jobs_add_no_reads_to_admission(cluster):
+    host = cluster.first
+    token = host.cli("token", "create", "-q", "--role=deployer", "--namespace=shop").stdout.strip()
+    native = Client(install_tools(), host.socket, cluster.scratch / "native")
+
+    def finish(index):
+        job = {"name": f"other{index}", "exec": True, "command": ["true"]}
+        status, reply = native.request("POST", "/v1/jobs", json.dumps(job))
+        assert status < 300, reply
+
+    def reads(name):
+        before = settled(host, JOBS_READ)
+        app = {"id": name, "instances": 0, "mem": 16, "container": {"docker": {"image": V1.image}}}
+        reply = request(f"{host.address}:{MARATHON_PORT}", "POST", "/v2/apps", app, bearer(token))
+        assert reply.status < 300, reply
+        return settled(host, JOBS_READ) - before
+
+    reads("first")
+    alone = reads("second")
+    concurrently(finish, range(FINISHED_JOBS), workers=8)
+    wait_until("the jobs to finish", lambda: not host.items("ps"), TIMEOUT)
+    assert 0 < reads("third") < alone + FINISHED_JOBS / 2
 
 
 def test_idle_containers_and_watches_cause_no_listing(cluster):

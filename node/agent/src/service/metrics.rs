@@ -63,7 +63,7 @@ impl Service {
                 let mut page = Page::default();
                 page.0.register(
                     "starling_store_jobs_read",
-                    "Jobs that front ends have read",
+                    "Jobs that front ends and admission have read",
                     counters.jobs_read.clone(),
                 );
                 page.0.register(

@@ -11,10 +11,12 @@ mod new_ports;
 mod ownership;
 mod policy;
 mod protection;
+mod scope;
 mod users;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use gossip_core::id::JobId;
 use gossip_core::object::Kind;
@@ -79,8 +81,14 @@ impl Reviewed {
 pub(crate) struct Admission<'a> {
     reader: Reader<'a>,
     caller: &'a Principal,
-    users: OnceCell<Vec<User<'a>>>,
-    protection: OnceCell<Protection>,
+    common: OnceCell<Rc<Scope<'a>>>,
+}
+
+/// Some jobs, as the rules see them.
+struct Scope<'a> {
+    jobs: BTreeSet<JobId>,
+    users: Vec<User<'a>>,
+    protection: Protection,
 }
 
 /// Refuses a job that the release before an unfinalized upgrade could not read.
@@ -104,7 +112,7 @@ pub(crate) fn check_format(
 
 impl<'a> Admission<'a> {
     pub(crate) fn new(reader: Reader<'a>, caller: &'a Principal) -> Self {
-        Self { reader, caller, users: OnceCell::new(), protection: OnceCell::new() }
+        Self { reader, caller, common: OnceCell::new() }
     }
 
     pub(crate) fn commit(&self, mut commit: Commit) -> Result<Reviewed, ServiceError> {
@@ -153,7 +161,7 @@ impl<'a> Admission<'a> {
         if !self.is_tolerated(spec)? {
             needs.extend(needs::of_job(spec));
         }
-        // Most tasks of frameworks share nothing, and then need no scan of all jobs.
+        // Most tasks of frameworks share nothing, and then depend on no other job.
         needs.retain(|need| {
             !matches!(need, Need::Name(..))
                 || spec.framework_task().is_none()
@@ -246,27 +254,28 @@ impl<'a> Admission<'a> {
         needs: &[Need],
     ) -> Result<(), ServiceError> {
         // What the job had before stays allowed, as does a network that the team is on already.
+        let scope = std::cell::LazyCell::new(|| self.scope(needs));
         let had = |need: &Need| {
-            self.users().iter().any(|user| {
+            scope.users.iter().any(|user| {
                 user.namespace == namespace
                     && (user.name == name || matches!(need, Need::Network(_)))
                     && user.needs.contains(need)
-                    && !self.protection().covers(user)
+                    && !scope.protection.covers(user)
             })
         };
         refuse(needs.iter().find_map(|need| {
             match need {
-                Need::Name(..) => self
-                    .protection()
+                Need::Name(..) => scope
+                    .protection
                     .shares_sandbox(need)
-                    .or_else(|| self.protection().uses(need).filter(|_| !had(need))),
+                    .or_else(|| scope.protection.uses(need).filter(|_| !had(need))),
                 Need::Volume(_)
                 | Need::Storage(_)
                 | Need::Joins(..)
                 | Need::Selects(_)
-                | Need::Service(_) => self.protection().shares_sandbox(need),
+                | Need::Service(_) => scope.protection.shares_sandbox(need),
                 Need::Network(_) | Need::Port(_) | Need::Route { .. } => {
-                    self.protection().uses(need).filter(|_| !had(need))
+                    scope.protection.uses(need).filter(|_| !had(need))
                 }
                 // Reading changes nothing, and the policy has covered the others.
                 Need::Object(_)
@@ -296,7 +305,8 @@ impl<'a> Admission<'a> {
             self.state().spec_of(&last).ok_or_else(|| ServiceError::no_such_job(&job.short()))?;
         self.caller.check_namespace(&spec.namespace)?;
         refuse(self.why_admin_only(&spec.namespace, spec.confined, &needs::of_job(spec)))?;
-        refuse([job, &last].into_iter().find_map(|job| self.protection().jobs().get(job).cloned()))
+        let scope = self.scope(&[Need::Storage(self.state().origin(job))]);
+        refuse([job, &last].into_iter().find_map(|job| scope.protection.jobs().get(job).cloned()))
     }
 
     /// Checks that no admin-only job uses these.
@@ -304,12 +314,12 @@ impl<'a> Admission<'a> {
         &self,
         things: impl IntoIterator<Item = Need>,
     ) -> Result<(), ServiceError> {
-        refuse(
-            things
-                .into_iter()
-                .filter(|_| !self.is_admin())
-                .find_map(|thing| self.protection().uses(&thing)),
-        )
+        let things = Vec::from_iter(things);
+        if self.is_admin() || things.is_empty() {
+            return Ok(());
+        }
+        let scope = self.scope(&things);
+        refuse(things.iter().find_map(|thing| scope.protection.uses(thing)))
     }
 
     /// The hosts of all routes, also of stopped jobs. Each has its namespace, unless it is an admin's.
@@ -317,7 +327,8 @@ impl<'a> Admission<'a> {
         let deployer = Principal::anonymous();
         let (rules, mut hosts) = (Admission::new(reader, &deployer), BTreeSet::new());
         for user in rules.users().iter().filter(|user| user.activity != Activity::Finished) {
-            let namespace = (!rules.protection().covers(user)).then(|| user.namespace.to_owned());
+            let namespace =
+                (!rules.common().protection.covers(user)).then(|| user.namespace.to_owned());
             hosts.extend(
                 ownership::routes(user.needs.iter())
                     .map(|(host, ..)| (host.to_owned(), namespace.clone())),
@@ -331,14 +342,15 @@ impl<'a> Admission<'a> {
         if self.is_admin() {
             return BTreeSet::new();
         }
-        let foreign = self
-            .users()
+        let all = self.scope_of(self.state().jobs().map(|(job, _)| *job).collect());
+        let foreign = all
+            .users
             .iter()
             .filter(|user| !self.caller.sees(user.namespace))
             .flat_map(|user| &user.needs);
         let foreign = foreign
             .filter_map(|need| if let Need::Image(name) = need { name.as_ref() } else { None });
-        foreign.chain(self.protection().images()).cloned().collect()
+        foreign.chain(all.protection.images()).cloned().collect()
     }
 
     /// Whether it has more access to its host than a deployer could give it.
@@ -470,16 +482,9 @@ impl<'a> Admission<'a> {
     /// Tells an admin which jobs of a team a new admin-only job exposes itself to.
     fn sharing_notice(&self, spec: &JobSpec) -> Option<String> {
         let state = self.state();
-        let has_team = || {
-            state
-                .jobs()
-                .filter_map(|(job, _)| state.spec_of(job))
-                .any(|(_, other)| other.confined && other.namespace == spec.namespace)
-        };
         if !self.is_admin()
             || state.objects_of(Kind::Token).next().is_none()
             || !self.is_admin_only(spec)
-            || !has_team()
         {
             return None;
         }
@@ -492,13 +497,14 @@ impl<'a> Admission<'a> {
             needs: needs::of_job(spec),
             assigned: Vec::new(),
         };
+        let scope = self.scope(&own.needs);
         let protection = Protection::of(&[own], self.caller, |_| Some(String::new()));
         let shares = |user: &&User<'_>| {
             user.is_confined
                 && user.name != spec.name
                 && user.needs.iter().any(|need| protection.shares_sandbox(need).is_some())
         };
-        let names: Vec<_> = self.users().iter().filter(shares).map(User::describe).collect();
+        let names: Vec<_> = scope.users.iter().filter(shares).map(User::describe).collect();
         (!names.is_empty()).then(|| format!("it shares a volume or network namespace with {}, which only admins may change until this job is removed", few(names).join(", ")))
     }
 
@@ -511,20 +517,33 @@ impl<'a> Admission<'a> {
     }
 
     fn users(&self) -> &[User<'a>] {
-        self.users.get_or_init(|| users::all(self.reader))
+        &self.common().users
     }
 
-    fn protection(&self) -> &Protection {
-        self.protection.get_or_init(|| {
-            Protection::of(self.users(), self.caller, |user| {
-                // A caller on such a socket gains nothing from another job that has one.
-                let needs = user
-                    .needs
-                    .iter()
-                    .filter(|need| **need != Need::DeployerSocket || !self.caller.is_task());
-                self.why_admin_only(user.namespace, user.is_confined, needs)
-            })
-        })
+    fn common(&self) -> &Rc<Scope<'a>> {
+        self.common.get_or_init(|| self.scope_of(scope::common(self.reader)))
+    }
+
+    /// The jobs on which a decision about these needs depends.
+    fn scope(&self, needs: &[Need]) -> Rc<Scope<'a>> {
+        let (common, named) = (self.common(), scope::named(self.reader, needs));
+        if named.is_subset(&common.jobs) {
+            return Rc::clone(common);
+        }
+        self.scope_of(&common.jobs | &named)
+    }
+
+    fn scope_of(&self, jobs: BTreeSet<JobId>) -> Rc<Scope<'a>> {
+        let users = users::among(self.reader, &jobs);
+        let protection = Protection::of(&users, self.caller, |user| {
+            // A caller on such a socket gains nothing from another job that has one.
+            let needs = user
+                .needs
+                .iter()
+                .filter(|need| **need != Need::DeployerSocket || !self.caller.is_task());
+            self.why_admin_only(user.namespace, user.is_confined, needs)
+        });
+        Rc::new(Scope { jobs, users, protection })
     }
 }
 

@@ -70,6 +70,10 @@ impl Documents {
         self.resolve(self.ids.get(id)?).next()
     }
 
+    pub(crate) fn of_object(&self, id: &ObjectId) -> Option<&Arc<Document>> {
+        self.all.get(id).map(|(_, document)| document)
+    }
+
     pub(crate) fn with_id_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Document>> {
         let ids =
             self.ids.range(prefix.to_owned()..).take_while(move |(id, _)| id.starts_with(prefix));

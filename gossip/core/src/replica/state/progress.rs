@@ -3,22 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::State;
+use crate::container::Networking;
 use crate::id::JobId;
 use crate::intent::JobIntent;
 use crate::slot::SlotId;
-use crate::spec::{JobKind, JobSpec, PROJECT_LABEL};
+use crate::spec::{JobKind, JobSpec, PROJECT_LABEL, UID_LABEL};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Progress {
     /// Each with the number of its first slots that are settled.
     unfinished: BTreeMap<JobId, u32>,
     relevant: BTreeSet<JobId>,
+    connected: BTreeSet<JobId>,
 }
 
 impl Progress {
     pub(super) fn forget(&mut self, job: &JobId) {
         self.unfinished.remove(job);
         self.relevant.remove(job);
+        self.connected.remove(job);
     }
 
     /// `None` if nothing of the job is wanted.
@@ -37,6 +40,22 @@ fn matters_after_its_end(spec: &JobSpec) -> bool {
             group.volumes().next().is_some()
                 || group.networking().is_some_and(|it| !it.objects_in(&spec.namespace).is_empty())
                 || group.tasks.iter().any(|task| task.restart.is_some())
+        })
+}
+
+fn is_connected(spec: &JobSpec) -> bool {
+    let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+    spec.labels.contains_key(UID_LABEL)
+        || tasks.any(|task| {
+            task.pod.is_some()
+                || task.fixed_app_ports().next().is_some()
+                || task.run.joins().is_some()
+                || !task.mounts().is_empty()
+                || task.run.container().is_some_and(|container| {
+                    !container.ports.is_empty()
+                        || container.project_volume.is_some()
+                        || container.networking != Networking::default()
+                })
         })
 }
 
@@ -59,7 +78,9 @@ impl State {
         let is_relevant = settled.is_some()
             || self.apart.contains_key(job)
             || spec.is_some_and(|(_, spec)| matters_after_its_end(spec));
+        let is_connected = !is_relevant && spec.is_some_and(|(_, spec)| is_connected(spec));
         self.progress.forget(job);
+        self.progress.connected.extend(is_connected.then_some(*job));
         self.progress.unfinished.extend(settled.map(|settled| (*job, settled)));
         self.progress.relevant.extend(is_relevant.then_some(*job));
     }
@@ -98,5 +119,11 @@ impl State {
     /// restart policy or a conflict, or that belong to a schedule or a project.
     pub fn relevant_jobs(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
         self.progress.relevant.iter().filter_map(|job| self.jobs.get_key_value(job))
+    }
+
+    /// The other ended jobs that are pods, or that have ports, networks or mounts. Anything else
+    /// that has ended shares only its name and its images with other jobs.
+    pub fn connected_jobs(&self) -> impl Iterator<Item = &JobId> {
+        self.progress.connected.iter()
     }
 }

@@ -47,7 +47,9 @@ impl User<'_> {
     }
 }
 
-pub(super) fn all(reader: Reader<'_>) -> Vec<User<'_>> {
+/// Those among these jobs, and the documents.
+pub(super) fn among<'a>(reader: Reader<'a>, jobs: &BTreeSet<JobId>) -> Vec<User<'a>> {
+    reader.counters.jobs_read.inc_by(jobs.len() as u64);
     let (state, mut claims, mut users) =
         (reader.core.state(), BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for (node, claim) in state.all_claims() {
@@ -57,7 +59,7 @@ pub(super) fn all(reader: Reader<'_>) -> Vec<User<'_>> {
             claims.entry(claim.slot.job).or_default().push(claim);
         }
     }
-    for (job, intent) in state.jobs() {
+    for (job, intent) in jobs.iter().filter_map(|job| Some((job, state.job(job)?))) {
         let Some((_, spec)) = state.spec_of(job).filter(|(_, spec)| spec.quota.is_none()) else {
             continue;
         };
@@ -173,13 +175,13 @@ fn of_document<'a>(
 ) -> Option<User<'a>> {
     let Document { namespace, name, value, .. } = document;
     let (mut needs, mut activity) = (document_needs(reader, document, jobs), Activity::Active);
-    let has_job = reader.core.state().jobs_owned_by(document.id()).next().is_some();
-    if let Some(record) = document.record().filter(|record| record.is_admin_only && !has_job) {
+    let has_job = || reader.core.state().jobs_owned_by(document.id()).next().is_some();
+    if let Some(record) = document.record().filter(|record| record.is_admin_only && !has_job()) {
         needs.push(Need::Admin("it has access to its host".to_owned()));
         needs.extend(record.mount_sources().flat_map(|source| Need::volume(namespace, source)));
     } else if let Some(resource) = document.resource().filter(|resource| {
         (resource.is_workload() || *resource == Resource::StatefulSet)
-            && (!has_job || applied::is_waiting(value))
+            && (!has_job() || applied::is_waiting(value))
     }) {
         let list =
             |resource| reader.documents.list(Collection::Kubernetes(resource), Some(namespace));
