@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use runtime::image::{Digest, Held, ImageError, Images, Removed};
 use starling_api::text::chain;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ImageManager, change_store, in_store};
@@ -38,12 +39,13 @@ const ROOM_BYTES_MAX: u64 = 20 << 30;
 /// Looks after the images of this node until the agent goes down.
 pub(crate) async fn keep(manager: ImageManager) {
     let mut old_at = Instant::now() + OLD_EVERY;
+    let mut shipped = Shipped { changes: manager.agent.store.changes(), checked: Vec::new() };
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROOM_EVERY) => {}
             () = manager.agent.stop.cancelled() => return,
         }
-        if collect_shipped(&manager, SHIPPED_UNUSED_FOR).await.is_err() {
+        if shipped.collect(&manager, SHIPPED_UNUSED_FOR).await.is_err() {
             return;
         }
         // What was found damaged since is no longer bid with.
@@ -88,18 +90,31 @@ fn tell(removed: Result<Removed, ImageError>) {
 }
 
 /// Removes the files of processes whose job was removed.
-async fn collect_shipped(manager: &ImageManager, age: Duration) -> Result<(), Gone> {
-    let old = match in_store(manager, move |images| Ok(images.shipped(age))).await {
-        Ok(old) if !old.is_empty() => old,
-        _ => return Ok(()),
-    };
-    let needed = needed(manager).await?;
-    let collect = move |images: &Images| {
-        let _held = hold(images, &needed);
-        images.collect_shipped(&old, age)
-    };
-    tell(change_store(manager, collect).await);
-    Ok(())
+struct Shipped {
+    changes: watch::Receiver<u64>,
+    /// Those that had a user at the last check. They keep it until the store changes.
+    checked: Vec<Digest>,
+}
+
+impl Shipped {
+    async fn collect(&mut self, manager: &ImageManager, age: Duration) -> Result<(), Gone> {
+        if self.changes.has_changed().or(Err(Gone))? {
+            self.changes.mark_unchanged();
+            self.checked.clear();
+        }
+        let old = match in_store(manager, move |images| Ok(images.shipped(age))).await {
+            Ok(old) if old.iter().any(|id| !self.checked.contains(id)) => old,
+            _ => return Ok(()),
+        };
+        let needed = needed(manager).await?;
+        self.checked.clone_from(&needed);
+        let collect = move |images: &Images| {
+            let _held = hold(images, &needed);
+            images.collect_shipped(&old, age)
+        };
+        tell(change_store(manager, collect).await);
+        Ok(())
+    }
 }
 
 /// The images and shipped files that have a user. This node may have the only copy of any.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
-use gossip_core::object::{Object, ObjectKeys};
+use gossip_core::object::{Object, ObjectId, ObjectKeys};
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Reply};
 use tokio::time::sleep;
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::StoredValue;
 use crate::agent::Agent;
 use crate::error::Gone;
+use crate::store::Interest;
 
 /// The least time between two checks, and between the turns of two members.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -42,24 +43,35 @@ fn pending_share(core: &Core, object: &Object) -> Option<Share> {
     Some(Share { value, members, record })
 }
 
-fn pending(core: &Core) -> Vec<Share> {
-    core.state().objects().filter_map(|object| pending_share(core, object)).collect()
+/// The objects to check; `None` for all.
+type Selection = Option<BTreeSet<ObjectId>>;
+
+fn pending(core: &Core, selection: &Selection) -> Vec<Share> {
+    let share = |object| pending_share(core, object);
+    match selection {
+        Some(ids) => {
+            ids.iter().filter_map(|id| core.state().object(id)).filter_map(share).collect()
+        }
+        None => core.state().objects().filter_map(share).collect(),
+    }
 }
 
 /// How long this node leaves the work to others. `None` if there is no work.
-fn delay(core: &Core) -> Option<Duration> {
+fn delay(core: &Core, selection: &Selection) -> Option<Duration> {
     let ahead = core.state().nodes().filter(|(node, _)| **node < core.me() && !core.is_lost(node));
-    (!pending(core).is_empty()).then(|| ahead.take(TURNS_MAX).map(|_| INTERVAL).sum())
+    (!pending(core, selection).is_empty()).then(|| ahead.take(TURNS_MAX).map(|_| INTERVAL).sum())
 }
 
 /// Runs until the agent stops.
 pub(crate) async fn run(agent: Agent) {
-    let mut changes = agent.store.changes();
+    let (mut watch, mut selection) = (agent.store.watch(Interest::Everything), None);
     let forever = async {
-        while let Ok(is_done) = reseal(&agent).await {
+        while let Ok(is_done) = reseal(&agent, selection.take()).await {
             sleep(INTERVAL).await;
-            if is_done && changes.changed().await.is_err() {
-                return;
+            if is_done {
+                let Ok(changes) = watch.next().await else { return };
+                selection =
+                    (changes.nodes.is_empty() && !changes.has_lagged).then_some(changes.objects);
             }
         }
     };
@@ -67,10 +79,12 @@ pub(crate) async fn run(agent: Agent) {
 }
 
 /// Returns false if a write was refused, for example on a full disk.
-async fn reseal(agent: &Agent) -> Result<bool, Gone> {
-    let Some(wait) = agent.store.look(|core, _| delay(core)).await? else { return Ok(true) };
+async fn reseal(agent: &Agent, selection: Selection) -> Result<bool, Gone> {
+    let first = move |core: &Core, _| delay(core, &selection).map(|wait| (wait, selection));
+    let Some((wait, selection)) = agent.store.look(first).await? else { return Ok(true) };
     sleep(wait).await;
-    for Share { value, members, record } in agent.store.look(|core, _| pending(core)).await? {
+    let shares = agent.store.look(move |core, _| pending(core, &selection)).await?;
+    for Share { value, members, record } in shares {
         let key = value.decrypt(&agent.facts.key).map(|(key, _)| key);
         let Some(sealed) = key.and_then(|key| key.seal_for(&members).ok()) else {
             tracing::warn!(object = %value.body.object, "cannot seal the key for new members");
