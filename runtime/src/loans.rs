@@ -12,7 +12,7 @@
 //! the tasks that run what was lent before.
 //!
 //! Invariant: nothing is lent twice at a time, and what a task had is free before
-//! its end is told.
+//! its end is told. Only its veth may go later, and keeps its address until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -477,9 +477,12 @@ impl Loans {
 
     /// What keeps containers on the bridge from using the network.
     pub(crate) fn network_warnings(&self) -> Vec<String> {
-        // The lock is held for long only while the bridge is created or removed.
-        let bridge = self.bridge.try_lock().ok().and_then(|bridge| bridge.clone());
-        bridge.map(|bridge| bridge.warnings()).unwrap_or_default()
+        self.bridge_unless_busy().map(|bridge| bridge.warnings()).unwrap_or_default()
+    }
+
+    /// Does not block. The lock is held for long only while the bridge is created or removed.
+    pub(crate) fn bridge_unless_busy(&self) -> Option<Arc<Bridge>> {
+        self.bridge.try_lock().ok()?.clone()
     }
 
     /// Whether there may be rules of ours to look after.
@@ -515,7 +518,7 @@ impl Loans {
         if self.is_on_bridge(id) {
             let detached = self
                 .bridge()
-                .and_then(|bridge| bridge.detach(id.as_str()).map_err(|error| chain(&error)));
+                .and_then(|bridge| bridge.release(id.as_str()).map_err(|error| chain(&error)));
             if let Err(error) = detached {
                 warn!(%id, error, "its network may stay until the next start");
             }

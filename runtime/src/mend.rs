@@ -28,7 +28,8 @@ pub(crate) async fn mend(shared: Arc<Shared>) {
         Ok(watch) => watch,
         Err(error) => return warn!(%error, "flushed packet rules will not be put back"),
     };
-    while tokio::time::timeout(POLL_INTERVAL, watch.changed()).await.unwrap_or(Ok(())).is_ok() {
+    let changed = || watch.changed(|| Some(shared.loans.bridge_unless_busy()?.rules_port()));
+    while tokio::time::timeout(POLL_INTERVAL, changed()).await.unwrap_or(Ok(())).is_ok() {
         tokio::time::sleep(CALM).await;
         let work = Arc::clone(&shared);
         match blocking(move || work.loans.repair()).await {

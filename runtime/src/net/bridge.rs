@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::container::{Protocol, Publish};
 
@@ -138,6 +138,7 @@ pub struct Bridge {
     /// The steps that create its interface.
     interface: [Step; 4],
     host_rules: HostRules,
+    rules_port: u32,
     state: Mutex<State>,
     /// Told whenever a task is off the bridge, or could not be taken off it.
     left: Condvar,
@@ -184,12 +185,12 @@ impl Bridge {
         };
         drop(turn);
         let host_rules = HostRules::install(names.clone(), guard);
-        let mut state = State::new(hands);
+        let (rules_port, mut state) = (hands.rules.port, State::new(hands));
         state.take_over(&names, base.subnet)?;
         let (subnet, mtu) = (base.subnet, base.mtu);
         let (state, left) = (Mutex::new(state), Condvar::new());
         let interface = plan::interface(&names, &alias, subnet, mtu);
-        Ok(Self { names, subnet, prefix, mtu, interface, host_rules, state, left })
+        Ok(Self { names, subnet, prefix, mtu, interface, host_rules, rules_port, state, left })
     }
 
     /// What blocked the containers' traffic at the last [`Bridge::repair`]. Does not block.
@@ -198,6 +199,11 @@ impl Bridge {
         warnings
             .extend(self.state.try_lock().ok().and_then(|state| state.isolation_warning.clone()));
         warnings
+    }
+
+    /// The netlink port from which it changes its packet rules.
+    pub(crate) fn rules_port(&self) -> u32 {
+        self.rules_port
     }
 
     /// Where the containers live.
@@ -326,7 +332,8 @@ impl Bridge {
         guest: Guest<'_>,
         publish: &[Publish],
     ) -> Result<Attached, BridgeError> {
-        let mut state = self.state();
+        let mut state =
+            self.state_after(|state, other| other == task || state.held.len() >= BRIDGE_PORTS);
         if state.closed {
             return Err(BridgeError::Closed);
         }
@@ -364,15 +371,40 @@ impl Bridge {
     /// # Errors
     /// If a step fails: the address stays taken, and another try may do better.
     pub fn detach(&self, task: &str) -> Result<(), BridgeError> {
-        let mut state = self.state();
-        // Whoever is at it does what we would do.
-        while state.held.get(task).is_some_and(|held| held.leaving) {
-            state = self.left.wait(state).unwrap_or_else(PoisonError::into_inner);
+        self.finish_detach(task, &self.begin_detach(task))
+    }
+
+    /// As [`Bridge::detach`], but it does not wait until the kernel has removed the veth of a task
+    /// without ports. That takes longer than the rest of a container's exit.
+    pub(crate) fn release(self: Arc<Self>, task: &str) -> Result<(), BridgeError> {
+        let steps = self.begin_detach(task);
+        if let [Step::Unplug { .. }] = steps[..] {
+            let (bridge, task, steps) = (Arc::clone(&self), task.to_owned(), steps.clone());
+            let unplug = move || {
+                if let Err(error) = bridge.finish_detach(&task, &steps) {
+                    tracing::warn!(task, %error, "its veth may stay until the next start");
+                }
+            };
+            if std::thread::Builder::new().name("unplug".to_owned()).spawn(unplug).is_ok() {
+                return Ok(());
+            }
         }
-        let Some(held) = state.held.get_mut(task) else { return Ok(()) };
+        self.finish_detach(task, &steps)
+    }
+
+    /// Returns no steps if the task is not attached.
+    fn begin_detach(&self, task: &str) -> Vec<Step> {
+        // Whoever is at it does what we would do.
+        let mut state = self.state_after(|_, other| other == task);
+        let Some(held) = state.held.get_mut(task) else { return Vec::new() };
         held.leaving = true;
-        let steps = plan::detach(&self.names, self.range(), task, held.address, &held.spoken);
-        drop(state);
+        plan::detach(&self.names, self.range(), task, held.address, &held.spoken)
+    }
+
+    fn finish_detach(&self, task: &str, steps: &[Step]) -> Result<(), BridgeError> {
+        if steps.is_empty() {
+            return Ok(());
+        }
         let done = steps.iter().try_for_each(|step| match step {
             Step::Unplug { near } => unplug(near),
             step => self.state().hands.perform(step, None),
@@ -501,7 +533,7 @@ impl Bridge {
     /// # Errors
     /// If a step fails.
     pub fn close(&self) -> Result<Closed, BridgeError> {
-        let mut state = self.state();
+        let mut state = self.state_after(|_, _| true);
         if !state.held.is_empty() {
             return Ok(Closed::InUse { tasks: state.held.len() });
         }
@@ -533,6 +565,14 @@ impl Bridge {
     fn state(&self) -> MutexGuard<'_, State> {
         // What the kernel has is the truth, whatever a panicked thread left undone.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the tasks that are being detached, as far as `is_awaited` selects them.
+    fn state_after(&self, is_awaited: impl Fn(&State, &str) -> bool) -> MutexGuard<'_, State> {
+        let waits = |state: &mut State| {
+            state.held.iter().any(|(task, held)| held.leaving && is_awaited(state, task))
+        };
+        self.left.wait_while(self.state(), waits).unwrap_or_else(PoisonError::into_inner)
     }
 
     fn range(&self) -> (Subnet, Option<Prefix6>) {

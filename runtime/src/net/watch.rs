@@ -3,9 +3,11 @@
 //! The kernel tells whoever listens of every change, so nobody has to look again and
 //! again. What was changed does not matter here: whoever hears of a change looks at our
 //! own rules, and a message that was lost because too many came is a change as well.
+//! The bridge's own changes, which come with every container, do not count.
 
 use std::io;
 
+use netlink_packet_core::NetlinkBuffer;
 use rustix::io::Errno;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, bind, recv, socket_with};
@@ -15,8 +17,8 @@ use crate::sys::Readable;
 /// `NFNLGRP_NFTABLES` of `linux/netfilter/nfnetlink.h`, as a bit of a socket's groups.
 const GROUP: u32 = 1 << (7 - 1);
 
-/// Enough to take a message away; what it says is cut off.
-const BYTES: usize = 64;
+/// The header of a datagram's first message. All of them belong to one transaction.
+const BYTES: usize = 16;
 
 /// Hears of changes in the network namespace of the thread that opened it.
 #[derive(Debug)]
@@ -31,15 +33,16 @@ impl RuleWatch {
         Readable::new(socket).map(Self)
     }
 
-    /// Waits until something changed since the last call.
-    pub(crate) async fn changed(&self) -> io::Result<()> {
+    /// Waits until something changed since the last call, unless the socket at `own_port` did it.
+    pub(crate) async fn changed(&self, own_port: impl Fn() -> Option<u32>) -> io::Result<()> {
         loop {
             let mut ready = self.0.ready().await?;
-            let mut heard = false;
+            let (mut heard, mut header, own) = (false, [0; BYTES], own_port());
             loop {
-                match recv(self.0.fd(), &mut [0; BYTES][..], RecvFlags::DONTWAIT) {
+                match recv(self.0.fd(), &mut header[..], RecvFlags::DONTWAIT) {
+                    Ok(_) => heard |= Some(NetlinkBuffer::new(&header).port_number()) != own,
                     // Some were lost, which is as good as one.
-                    Ok(_) | Err(Errno::NOBUFS) => heard = true,
+                    Err(Errno::NOBUFS) => heard = true,
                     Err(Errno::INTR) => {}
                     Err(Errno::AGAIN) => break,
                     Err(error) => return Err(error.into()),

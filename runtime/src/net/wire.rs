@@ -90,23 +90,25 @@ pub(super) struct Heard {
 pub(super) struct Wire {
     socket: Socket,
     sequence: u32,
+    /// Notifications name the socket that caused them by this number.
+    pub(super) port: u32,
 }
 
 impl Wire {
     /// Opens a socket in the calling thread's network namespace; `protocol` is one
     /// of `netlink_sys::protocols`.
     pub(super) fn open(protocol: isize) -> Result<Self, WireError> {
-        let connect = || -> io::Result<Socket> {
+        let connect = || -> io::Result<Self> {
             let mut socket = Socket::new(protocol)?;
-            socket.bind_auto()?;
+            let port = socket.bind_auto()?.port_number();
             socket.connect(&SocketAddr::new(0, 0))?;
             set_socket_timeout(socket.as_fd(), Timeout::Recv, Some(ANSWER_WAIT))?;
             // Both only make refusals more readable; old kernels lack them.
             let _ = socket.set_ext_ack(true);
             let _ = socket.set_cap_ack(true);
-            Ok(socket)
+            Ok(Self { socket, sequence: 0, port })
         };
-        Ok(Self { socket: connect().map_err(WireError::Socket)?, sequence: 0 })
+        connect().map_err(WireError::Socket)
     }
 
     /// Receives the notifications of these groups. Such a socket must make no requests.

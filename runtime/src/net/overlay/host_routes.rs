@@ -10,7 +10,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 
 use super::plan::{Config, Plan};
 use super::router::{Route, single};
-use crate::net::route::Host;
+use crate::net::route::{self, Host};
 use crate::net::wire::{Wire, WireError};
 use crate::net::{Bridge, Subnet};
 
@@ -35,14 +35,21 @@ fn site_routes(host: &Host) -> impl Iterator<Item = Subnet> {
     others.map(|route| route.to).filter(|to| !to.is_default())
 }
 
+/// The host's routes and bridges, without the interfaces of its containers.
+fn routes_and_bridges() -> Result<Host, WireError> {
+    let mut wire = Wire::open(NETLINK_ROUTE)?;
+    let (links, routes) = (route::bridges(&mut wire)?, route::routes(&mut wire)?);
+    Ok(Host { links, routes, ..Host::default() })
+}
+
 /// The networks of the site that this host has routes to.
 pub fn site_networks() -> Result<Vec<Subnet>, WireError> {
-    Ok(site_routes(&Host::look(&mut Wire::open(NETLINK_ROUTE)?)?).collect())
+    Ok(site_routes(&routes_and_bridges()?).collect())
 }
 
 impl HostRoutes {
     pub(super) fn read(bridge: &Bridge, range: Option<Subnet>) -> Result<Self, WireError> {
-        let host = Host::look(&mut Wire::open(NETLINK_ROUTE)?)?;
+        let host = routes_and_bridges()?;
         let index = host.link(bridge.name()).map_or(0, |link| link.index);
         let own = host.routes.iter().filter(|route| route.by == Some(index));
         let overlaps = |to: &Subnet| range.is_some_and(|range| to.overlaps(range));
