@@ -90,14 +90,17 @@ def test_unchanged_network_is_not_listed(cluster):
     host.cli("run", "-d", "--name=web", "--stop-signal=KILL", "busybox", "sleep", "999")
     wait_until("the task", lambda: host.processes("sleep", "999"))
 
-    def lists_links():
+    def lists_links(change=None):
         with traced(cluster, "sendto") as requests:
+            if change:
+                run(*host.prefix, "ip", *change)
             time.sleep(2 * AUDIT_EVERY_S)
         dumps = [line for line in requests if "RTM_GETLINK" in line and "DUMP" in line]
         # The check of the firewall asks only for bridges.
         return any("IFLA_LINKINFO" not in line for line in dumps)
 
     wait_until("the audits of the start to end", lambda: not lists_links())
+    assert lists_links(["address", "add", "127.9.9.9/8", "dev", "lo"])
 
 
 def test_the_log_is_rotated(cluster):
