@@ -46,13 +46,13 @@ pub(crate) async fn before_update(
     let wanted = move |reader @ Reader { core, .. }: Reader<'_>| {
         let state = core.state();
         let versions = state.version_of(&original).into_iter().flat_map(|now| [Some(now), None]);
-        let copies = versions.filter(|_| state.level() >= RETENTION).filter_map(|version| {
-            let copy = Retained::Version(version).object(&original);
-            let item = [Item::Object(copy.clone())];
-            let is_needed = Usage::of_items(reader, &item).is_used(&item[0]);
-            (is_needed && state.version_of(&copy).is_none()).then_some(copy)
-        });
-        copies.collect::<Vec<_>>()
+        let mut copies: Vec<_> =
+            versions.map(|version| Retained::Version(version).object(&original)).collect();
+        copies.retain(|copy| state.level() >= RETENTION && state.version_of(copy).is_none());
+        let items: Vec<_> = copies.iter().cloned().map(Item::Object).collect();
+        let usage = Usage::of_items(reader, &items);
+        copies.retain(|copy| usage.is_used(&Item::Object(copy.clone())));
+        copies
     };
     for retained in agent.store.read(wanted).await? {
         copy_value(agent, (kind, name), (Kind::Retained, retained)).await?;
