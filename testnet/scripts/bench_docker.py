@@ -28,10 +28,10 @@ from .common.hosts import CAPACITY
 from .docker.client import Client, install_tools
 from .docker.steps import BUSYBOX, daemon
 
-MAX_RATIO = 0.2
 SERVICES = 10
 RUN = "docker run --rm"
 COMPOSE = f"docker compose up -d with {SERVICES} services"
+MAX_RATIOS = {RUN: 0.15, COMPOSE: 0.2}
 
 
 def main() -> int:
@@ -64,8 +64,8 @@ def main() -> int:
         ratio = seconds / dockerd[name]
         times = f"Starling {seconds * 1000:.0f} ms, dockerd {dockerd[name] * 1000:.0f} ms"
         with report.test(f"{name}: {times}, ratio {ratio:.2f}"):
-            if ratio > MAX_RATIO:
-                raise Failure(f"the target is at most {MAX_RATIO:g}")
+            if ratio > MAX_RATIOS[name]:
+                raise Failure(f"the target is at most {MAX_RATIOS[name]:g}")
     return report.finish()
 
 

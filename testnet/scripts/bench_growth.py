@@ -3,6 +3,7 @@
 `cpu` compares the agent's CPU time per operation at a tenth of the workload and at all of it.
 `docker` times whole commands against Starling and dockerd. `placement` times job starts with and
 without replicas that no node can run. `footprint` compares an idle node with an idle dockerd.
+`idle` compares the CPU time of an idle node as it fills. `writes` measures its daily disk writes.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from . import bench_growth_idle as idle
 from .bench_growth_engines import (
     NODE_CPUS,
     Engine,
@@ -55,7 +57,9 @@ PLACEMENT_PAUSE_SECONDS = 0.05
 DOCKER_PROGRAMS = ["/usr/sbin/dockerd", "containerd", "containerd-shim-runc-v2", "runc"]
 
 MAX_CPU_RATIO = 2
-MAX_DOCKERD_RATIOS = {"docker run --rm": 0.2, "docker inspect": 1, "docker ps": 1}
+MAX_DOCKERD_RATIOS = {"docker run --rm": 0.15, "docker inspect": 1, "docker ps": 1}
+MAX_FINISHED_RATIO = 1.2
+MAX_DAILY_MIB = 20
 MAX_PLACEMENT_RATIO = 1.1
 MAX_BINARY_MB = 50
 MAX_PSS_MIB = 37
@@ -69,6 +73,7 @@ class Options(argparse.Namespace):
     pending: int
     pending_services: int
     idle_containers: int
+    idle_finished: int
     idle_seconds: int
     samples: int
 
@@ -79,6 +84,8 @@ def main() -> int:
         "docker": bench_docker,
         "placement": bench_placement,
         "footprint": bench_footprint,
+        "idle": bench_idle,
+        "writes": bench_writes,
     }
     parser = argument_parser("bench growth", __doc__)
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts), help="run these")
@@ -88,7 +95,8 @@ def main() -> int:
         ("--pending", 1000, "replicas that no node can run"),
         ("--pending-services", 1, "services that these replicas belong to"),
         ("--idle-containers", 20, "containers in `footprint`"),
-        ("--idle-seconds", 20, "duration of each measurement in `footprint`"),
+        ("--idle-finished", 10000, "finished jobs in `idle`"),
+        ("--idle-seconds", 60, "duration of each measurement in `footprint` and `idle`"),
         ("--samples", 20, "repetitions of each operation"),
     ):
         text = f"{meaning} (default: {default})"
@@ -291,6 +299,25 @@ def placement_ms(node: Node, name: str) -> float:
     call(node.api, "DELETE", f"/v1/jobs/{name}")
     time.sleep(PLACEMENT_PAUSE_SECONDS)
     return elapsed * 1000
+
+
+def bench_idle(options: Options, tools: Tools, report: Report) -> None:
+    binary, jobs, seconds = options.starling, options.idle_finished, options.idle_seconds
+    counts = [max(options.containers // GROWTH, 1), options.containers]
+
+    def check(name: str, costs: list[float], limit: float) -> None:
+        text = f"{name}: {costs[0]:.2f} ms of CPU a second, then {costs[1]:.2f} ms, ratio"
+        check_target(report, text, costs[1] / costs[0], limit)
+
+    costs = idle.beside_finished_jobs(binary, tools, jobs, seconds)
+    check(f"idle with no and {jobs} finished jobs", costs, MAX_FINISHED_RATIO)
+    costs = idle.beside_containers(binary, tools, counts, seconds)
+    check(f"idle with {counts[0]} and {counts[1]} containers", costs, MAX_CPU_RATIO)
+
+
+def bench_writes(options: Options, _tools: Tools, report: Report) -> None:
+    text = f"{idle.SERVICES} services with health checks, MiB written a day:"
+    check_target(report, text, idle.daily_mib(options.starling), MAX_DAILY_MIB)
 
 
 @dataclass(frozen=True)

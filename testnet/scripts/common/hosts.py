@@ -124,6 +124,13 @@ class Host(Agent):
             raise Failure(f"{self.disk} is not the disk of {self.name}")
         return root
 
+    def written_bytes(self) -> int:
+        """Flush the host's disk, and return all that was written to it."""
+        run("sync", "-f", self.mounted_disk())
+        device = self.mounted_disk().stat().st_dev
+        stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+        return int(stat.read_text().split()[6]) * 512
+
     def fail_disk(self) -> None:
         """Drop unsynced data, and fail all disk I/O until the next boot."""
         disk = os.open(self.mounted_disk(), os.O_RDONLY | os.O_DIRECTORY)

@@ -1,7 +1,6 @@
 """A node writes nothing while nothing changes, and its log has a bound."""
 
 import json
-import os
 import subprocess
 import time
 from contextlib import contextmanager
@@ -27,13 +26,6 @@ def cluster_setup():
     return SETUP
 
 
-def written_sectors(host):
-    run("sync", "-f", host.mounted_disk())
-    device = host.mounted_disk().stat().st_dev
-    stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    return int(stat.read_text().split()[6])
-
-
 def test_passing_checks_and_a_pending_replica_write_nothing(cluster):
     host = cluster.first
     two = ["--replicas=2", "--replicas-max-per-node=1", "--stop-signal=KILL"]
@@ -44,11 +36,11 @@ def test_passing_checks_and_a_pending_replica_write_nothing(cluster):
         return max(event.get("repeats", 0) for event in events)
 
     def writes_nothing():
-        before, repeats = written_sectors(host), auctions()
+        before, repeats = host.written_bytes(), auctions()
         checks = counter.stat().st_size
         wait_until("checks", lambda: counter.stat().st_size > checks + 5)
         wait_until("an auction", lambda: auctions() > repeats)
-        return written_sectors(host) == before
+        return host.written_bytes() == before
 
     [pid] = wait_until("the task", lambda: host.processes("sleep", "999"))
     counter = host.path(Path(f"/proc/{pid}/root/dev/shm/checks"))
