@@ -44,22 +44,28 @@ impl Work {
 /// Returns once the process has stalled, and never if the kernel has no counters for it.
 /// `progress_bytes` counts its progress lines, which are not work.
 pub(super) async fn stalled(pid: Option<u32>, progress_bytes: &AtomicU64) {
-    until_idle(|| {
-        let work = Work::of(pid?)?;
-        let bytes = work.bytes.saturating_sub(progress_bytes.load(Ordering::Relaxed));
-        Some(Work { bytes, ..work })
-    })
-    .await;
+    let mut idle = Idle::default();
+    while idle.time < STALLED_AFTER {
+        tokio::time::sleep(SAMPLE_EVERY).await;
+        if let Some(work) = pid.and_then(Work::of) {
+            let bytes = work.bytes.saturating_sub(progress_bytes.load(Ordering::Relaxed));
+            idle.add_sample(Work { bytes, ..work });
+        }
+    }
 }
 
-async fn until_idle(mut sample: impl FnMut() -> Option<Work>) {
-    let (mut last, mut idle) = (Work::default(), Duration::ZERO);
-    while idle < STALLED_AFTER {
-        tokio::time::sleep(SAMPLE_EVERY).await;
-        match sample() {
-            Some(work) if work.exceeds(last) => (last, idle) = (work, Duration::ZERO),
-            Some(_) => idle += SAMPLE_EVERY,
-            None => {}
+/// For how long a process has done next to nothing.
+#[derive(Debug, Default)]
+struct Idle {
+    time: Duration,
+    work_before: Work,
+}
+
+impl Idle {
+    fn add_sample(&mut self, work: Work) {
+        self.time += SAMPLE_EVERY;
+        if work.exceeds(self.work_before) {
+            *self = Self { time: Duration::ZERO, work_before: work };
         }
     }
 }
@@ -68,16 +74,16 @@ async fn until_idle(mut sample: impl FnMut() -> Option<Work>) {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn slow_work_is_not_a_stall() {
+    #[test]
+    fn slow_work_is_not_a_stall() {
         // For each sample: a link of 1 KiB/s, a twentieth of a core, and an idle Go runtime.
         for (bytes, ticks, is_stalled) in [(10 << 10, 0, false), (0, 50, false), (100, 2, true)] {
-            let mut work = Work::default();
-            let idle = until_idle(|| {
-                work = Work { bytes: work.bytes + bytes, ticks: work.ticks + ticks };
-                Some(work)
+            let mut idle = Idle::default();
+            let stalls = (1..100).any(|sample| {
+                idle.add_sample(Work { bytes: bytes * sample, ticks: ticks * sample });
+                idle.time >= STALLED_AFTER
             });
-            assert_eq!(tokio::time::timeout(10 * STALLED_AFTER, idle).await.is_ok(), is_stalled);
+            assert_eq!(stalls, is_stalled);
         }
     }
 
