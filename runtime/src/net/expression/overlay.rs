@@ -84,6 +84,13 @@ impl Rule {
         self.load(NETWORK_HEADER, SOURCE_ADDRESS, 4).within(must, subnet)
     }
 
+    /// The last byte of the IPv4 destination has these bits.
+    pub(in crate::net) fn for_address_ending(self, mask: u8, bits: u8) -> Self {
+        self.load(NETWORK_HEADER, DESTINATION_ADDRESS, 4)
+            .masked([0, 0, 0, mask])
+            .compare(Must::Be, vec![0, 0, 0, bits])
+    }
+
     pub(in crate::net) fn for_prefix(self, prefix: Prefix6) -> Self {
         self.load(NETWORK_HEADER, DESTINATION_ADDRESS6, 8).compare(Must::Be, prefix.octets().into())
     }

@@ -4,6 +4,7 @@
 //! reverse path filtering drops any packet whose source is not its interface's own. The other node
 //! checks it again, unless it has not heard of the source yet.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use netlink_packet_netfilter::nftables::InetHookNumber::{
@@ -30,6 +31,9 @@ const HAIRPINS: &str = "hairpins";
 const OPEN: &str = "open";
 /// The tasks that may reach those.
 const VISITORS: &str = "visitors";
+/// These bits of a service's address select one of 32 chains. A change rewrites a whole chain, and a
+/// new connection walks one.
+const BUCKET_MASK: u8 = 0x1f;
 
 /// `host` is the host's address on the uplink.
 pub(super) fn of(config: &Config, plan: &Plan, host: Ipv4Addr, pools: &Pools) -> Ruleset {
@@ -51,7 +55,7 @@ fn choices(pool: &[Ipv4Addr], port: Option<u16>) -> Vec<Expressions> {
 
 fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
     let any = Rule::default;
-    let (mut services, mut ports) = (Vec::new(), Vec::new());
+    let (mut buckets, mut ports) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for service in &plan.services {
         let pool = pools.get(&service.address).map_or(&[][..], Vec::as_slice);
         let chain = format!("service-{}", service.address);
@@ -64,12 +68,19 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
         }
         rules.extend(choices(pool, None));
         all.chain(&chain, None, rules);
-        services.push(any().for_address(Must::Be, service.address.into()).jump(&chain));
+        let bucket = buckets.entry(service.address.octets()[3] & BUCKET_MASK).or_default();
+        bucket.push(any().for_address(Must::Be, service.address.into()).jump(&chain));
         for port in &service.ingress {
             let chain = format!("ingress-{}-{}", port.protocol, port.host_port);
             all.chain(&chain, None, choices(pool, Some(port.port)));
             ports.push(any().for_port(port.protocol, port.host_port).jump(&chain));
         }
+    }
+    let mut services = Vec::new();
+    for (bits, rules) in buckets {
+        let chain = format!("services-{bits}");
+        all.chain(&chain, None, rules);
+        services.push(any().for_address_ending(BUCKET_MASK, bits).jump(&chain));
     }
     all.chain("services", None, services);
     all.chain("ingress", None, ports);
@@ -105,7 +116,7 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
     let shield = vec![stranger.for_subnet(Must::Be, config.range).drop()];
     all.chain("shield", Some(("filter", PreRouting, RAW)), shield);
 
-    let mut networks = std::collections::BTreeMap::new();
+    let mut networks = BTreeMap::new();
     all.set(TASKS, IPV4, 4);
     for replica in plan.services.iter().flat_map(|it| &it.replicas) {
         all.set(TASKS, IPV4, 4).insert(replica.address.octets().into());
