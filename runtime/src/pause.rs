@@ -38,6 +38,10 @@ impl Runtime {
         self.shared().busy.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
+    pub fn is_active(&self, id: &TaskId) -> bool {
+        self.shared().busy.lock().unwrap_or_else(PoisonError::into_inner).contains(id)
+    }
+
     pub fn was_in_snapshot(&self, id: &TaskId, since: Instant) -> bool {
         self.pauses().get(id).is_some_and(|until| *until >= since)
     }

@@ -57,7 +57,7 @@ impl Runtime {
     pub fn evict(&self, id: &TaskId, group: &TaskGroup) -> Result<(), CgroupError> {
         let tree = self.shared().host.tree.as_ref().ok_or(CgroupError::NoGroup)?;
         // Its supervisor uses the same cgroups for its next task.
-        let slot = Slot::open(tree, &group.0)?.filter(|_| self.active_tasks().contains(id));
+        let slot = Slot::open(tree, &group.0)?.filter(|_| self.is_active(id));
         slot.map_or(Ok(()), |slot| slot.kill_members())
     }
 }

@@ -39,6 +39,7 @@ fn differs(old: u64, new: u64) -> bool {
 #[derive(Default)]
 struct Guard {
     groups: BTreeMap<TaskId, TaskGroup>,
+    loads: BTreeMap<TaskId, Load>,
     pressure: Pressure,
     /// When the tasks were last measured, and their total then.
     measured: Option<(Instant, u64)>,
@@ -114,15 +115,19 @@ impl Guard {
             self.pressure = Pressure::default();
         }
         let has_changed = self.measured.is_some_and(|(_, before)| differs(before, total))
-            || differs(self.reported.available, memory.available)
-            || !self.groups.keys().eq(&active);
-        if is_due || has_changed || memory.available.min(pids.available) == 0 {
+            || differs(self.reported.available, memory.available);
+        let measures_all = is_due || has_changed || memory.available.min(pids.available) == 0;
+        if measures_all || !self.groups.keys().eq(&active) {
+            if measures_all {
+                (self.loads, self.measured) = (BTreeMap::new(), Some((now, total)));
+            }
             let loads = self.measure_tasks(agent, active).await?;
             let (mut candidates, tasks) =
                 agent.store.look(move |core, _| assess(core, loads)).await?;
-            self.measured = Some((now, total));
             candidates.retain(|candidate| !self.victims.contains_key(&candidate.task));
-            self.evict(agent, now, &host, &candidates).await?;
+            if measures_all {
+                self.evict(agent, now, &host, &candidates).await?;
+            }
             self.score(agent, memory.cap, candidates).await?;
             self.report(agent, MemoryUse { limit: memory.cap, available: memory.available, tasks })
                 .await;
@@ -131,22 +136,24 @@ impl Guard {
         Ok(interval.clamp(INTERVAL_MIN, super::INTERVAL))
     }
 
+    /// Reads only the loads that it does not have.
     async fn measure_tasks(
         &mut self,
         agent: &Agent,
         active: Vec<TaskId>,
     ) -> Result<Vec<(TaskId, Load)>, Gone> {
-        let mut known = std::mem::take(&mut self.groups);
+        let (mut known, loads) =
+            (std::mem::take(&mut self.groups), std::mem::take(&mut self.loads));
         let measure = move |runtime: &Runtime| {
             let each = |task: TaskId| {
                 let group = known.remove(&task).or_else(|| runtime.task_group(&task))?;
-                Some(((task.clone(), runtime.task_load(&group)), (task, group)))
+                let load = loads.get(&task).copied().unwrap_or_else(|| runtime.task_load(&group));
+                Some(((task.clone(), load), (task, group)))
             };
             active.into_iter().filter_map(each).unzip()
         };
-        let loads;
-        (loads, self.groups) = blocking(agent, measure).await?;
-        Ok(loads)
+        (self.loads, self.groups) = blocking(agent, measure).await?;
+        Ok(self.loads.clone().into_iter().collect())
     }
 
     async fn evict(

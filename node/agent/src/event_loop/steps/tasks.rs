@@ -28,6 +28,9 @@ use crate::tasks::pod::probes::Prober;
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;
 
+/// A task that ends sooner needs no OOM score, which is much of the cost of a short run.
+const SCORED_AFTER: Duration = Duration::from_millis(30);
+
 impl Running {
     pub(super) fn runtime_event(&mut self, event: runtime::Event) -> Vec<Input> {
         match event {
@@ -81,10 +84,13 @@ impl Running {
         let reserved = claimed.max(own.task.as_ref().map_or(0, budget::reservation));
         let (runtime, score) =
             (self.runtime.clone(), budget::oom_score(0_i64.saturating_sub_unsigned(reserved), cap));
-        self.parts
-            .agent
-            .tasks
-            .spawn_blocking(move || runtime.set_oom_scores(&runtime.task_group(&task)?, |_| score));
+        self.parts.agent.tasks.spawn(async move {
+            tokio::time::sleep(SCORED_AFTER).await;
+            if runtime.is_active(&task) {
+                let set = move || runtime.set_oom_scores(&runtime.task_group(&task)?, |_| score);
+                let _ended = tokio::task::spawn_blocking(set).await;
+            }
+        });
     }
 
     pub(super) fn name_task(&mut self, id: &AllocationId, start: u32) {
