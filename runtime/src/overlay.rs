@@ -88,7 +88,7 @@ impl Shared {
         let members = plan.peers.iter().flat_map(Peer::networks);
         let avoid: Vec<_> = members.chain([config.range]).collect();
         let (mut slot, mut bridge) = (self.overlay.session(), self.loans.bridge_avoiding(&avoid)?);
-        if slot.as_ref().is_some_and(Session::is_audit_due)
+        if slot.as_mut().is_some_and(Session::is_audit_due)
             && bridge.should_move(&avoid).unwrap_or(false)
         {
             *slot = None;

@@ -13,6 +13,7 @@
 //! Invariant: an address is given to one task at a time, and is free only after no
 //! rule leads there any more.
 
+mod detach;
 mod filter;
 mod host;
 mod links;
@@ -22,14 +23,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::container::{Protocol, Publish};
 
 use self::host::{six, without_deserted};
 use self::state::{Held, State};
 use super::addresses::{Mac, Prefix6, Subnet, choose};
-use super::executor::{Guest, Hands, StepError, unplug};
+use super::executor::{Guest, Hands, StepError};
 use super::facts::{NetworkFacts, NoBridge};
 use super::flows;
 use super::forwarding::Guard;
@@ -40,7 +41,7 @@ use super::overlay::Filter;
 use super::plan::{self, BadTag, Family, Names, PlanError, Step};
 use super::publish::{PublishError, check};
 use super::route;
-use super::wire::WireError;
+use super::wire::{Wire, WireError};
 
 /// How many ports the kernel gives a bridge; one more is refused.
 const BRIDGE_PORTS: usize = 1023;
@@ -140,7 +141,7 @@ pub struct Bridge {
     host_rules: HostRules,
     rules_port: u32,
     state: Mutex<State>,
-    /// Told whenever a task is off the bridge, or could not be taken off it.
+    /// Told whenever a task is off the bridge, could not be taken off it, or is awaited.
     left: Condvar,
 }
 
@@ -221,11 +222,20 @@ impl Bridge {
     /// # Errors
     /// If the host's network cannot be read or a step fails.
     pub fn restore_links(&self) -> Result<Vec<String>, BridgeError> {
+        self.restore_links_by(route::Host::look)
+    }
+
+    /// The same. No task is attached or detached while `look` reads the host's network.
+    pub(super) fn restore_links_by(
+        &self,
+        look: impl FnOnce(&mut Wire) -> Result<route::Host, WireError>,
+    ) -> Result<Vec<String>, BridgeError> {
         let mut state = self.state();
         if state.closed {
             return Err(BridgeError::Closed);
         }
-        links::restore(&mut state, &self.names, self.range(), &self.interface)
+        let host = look(&mut state.hands.links)?;
+        links::restore(&mut state, &host, &self.names, self.range(), &self.interface)
     }
 
     /// Whether its subnet overlaps a route of the host or one of `avoid`, and another one is free.
@@ -332,8 +342,7 @@ impl Bridge {
         guest: Guest<'_>,
         publish: &[Publish],
     ) -> Result<Attached, BridgeError> {
-        let mut state =
-            self.state_after(|state, other| other == task || state.held.len() >= BRIDGE_PORTS);
+        let mut state = self.state_after(|tasks, other| other == task || tasks >= BRIDGE_PORTS);
         if state.closed {
             return Err(BridgeError::Closed);
         }
@@ -363,59 +372,6 @@ impl Bridge {
         let address6 = plan::addresses(self.subnet, self.prefix, address).six;
         let (mac, gateway) = (Mac::of(address), self.subnet.gateway());
         Ok(Attached { address, address6, mac, gateway })
-    }
-
-    /// Takes a task off the bridge and frees its ports and address; fine if it is not
-    /// on it, or its network namespace is gone.
-    ///
-    /// # Errors
-    /// If a step fails: the address stays taken, and another try may do better.
-    pub fn detach(&self, task: &str) -> Result<(), BridgeError> {
-        self.finish_detach(task, &self.begin_detach(task))
-    }
-
-    /// As [`Bridge::detach`], but it does not wait until the kernel has removed the veth of a task
-    /// without ports. That takes longer than the rest of a container's exit.
-    pub(crate) fn release(self: Arc<Self>, task: &str) -> Result<(), BridgeError> {
-        let steps = self.begin_detach(task);
-        if let [Step::Unplug { .. }] = steps[..] {
-            let (bridge, task, steps) = (Arc::clone(&self), task.to_owned(), steps.clone());
-            let unplug = move || {
-                if let Err(error) = bridge.finish_detach(&task, &steps) {
-                    tracing::warn!(task, %error, "its veth may stay until the next start");
-                }
-            };
-            if std::thread::Builder::new().name("unplug".to_owned()).spawn(unplug).is_ok() {
-                return Ok(());
-            }
-        }
-        self.finish_detach(task, &steps)
-    }
-
-    /// Returns no steps if the task is not attached.
-    fn begin_detach(&self, task: &str) -> Vec<Step> {
-        // Whoever is at it does what we would do.
-        let mut state = self.state_after(|_, other| other == task);
-        let Some(held) = state.held.get_mut(task) else { return Vec::new() };
-        held.leaving = true;
-        plan::detach(&self.names, self.range(), task, held.address, &held.spoken)
-    }
-
-    fn finish_detach(&self, task: &str, steps: &[Step]) -> Result<(), BridgeError> {
-        if steps.is_empty() {
-            return Ok(());
-        }
-        let done = steps.iter().try_for_each(|step| match step {
-            Step::Unplug { near } => unplug(near),
-            step => self.state().hands.perform(step, None),
-        });
-        let mut state = self.state();
-        match (&done, state.held.get_mut(task)) {
-            (Err(_), Some(held)) => held.leaving = false,
-            _ => drop(state.held.remove(task)),
-        }
-        self.left.notify_all();
-        Ok(done?)
     }
 
     /// Removes what belongs to tasks that are not among the living, and returns their
@@ -565,14 +521,6 @@ impl Bridge {
     fn state(&self) -> MutexGuard<'_, State> {
         // What the kernel has is the truth, whatever a panicked thread left undone.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits for the tasks that are being detached, as far as `is_awaited` selects them.
-    fn state_after(&self, is_awaited: impl Fn(&State, &str) -> bool) -> MutexGuard<'_, State> {
-        let waits = |state: &mut State| {
-            state.held.iter().any(|(task, held)| held.leaving && is_awaited(state, task))
-        };
-        self.left.wait_while(self.state(), waits).unwrap_or_else(PoisonError::into_inner)
     }
 
     fn range(&self) -> (Subnet, Option<Prefix6>) {

@@ -190,8 +190,9 @@ fn own_rules6(bridge: &str, prefix: Prefix6) -> [(&'static str, Expressions); OW
 pub(super) fn is_whole(wire: &mut Wire, table: &str, family: Family) -> Result<bool, WireError> {
     let listed = rules(wire, family, vec![RuleAttribute::Table(table.to_owned())])?;
     let own = listed.iter().filter(|heard| {
-        let all: Vec<_> =
-            attributes(heard).filter_map(|one| RuleAttribute::parse(&one).ok()).collect();
+        // Expressions are slow to decode.
+        let names = attributes(heard).filter(|one| one.kind() != RULE_EXPRESSIONS);
+        let all: Vec<_> = names.filter_map(|one| RuleAttribute::parse(&one).ok()).collect();
         all.contains(&RuleAttribute::Table(table.to_owned()))
             && !all.contains(&RuleAttribute::Chain(PUBLISH.to_owned()))
     });

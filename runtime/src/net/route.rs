@@ -77,7 +77,13 @@ pub(super) struct Host {
 impl Host {
     /// Asks for everything. What the codec cannot read is nothing of ours.
     pub(super) fn look(wire: &mut Wire) -> Result<Self, WireError> {
-        let mut host = Self { links: links(wire)?, ..Self::default() };
+        let links = links(wire)?;
+        Self::with_links(wire, links)
+    }
+
+    /// Asks for everything else.
+    pub(super) fn with_links(wire: &mut Wire, links: Vec<Link>) -> Result<Self, WireError> {
+        let mut host = Self { links, ..Self::default() };
         let all = AddressMessage::default();
         for message in listed(wire, RouteNetlinkMessage::GetAddress(all))? {
             let RouteNetlinkMessage::NewAddress(message) = message else { continue };

@@ -43,6 +43,8 @@ const NLMSGERR_ATTR_MSG: u16 = 1;
 const HEADER_BYTES: usize = 16;
 /// The answers to a larger request may not fit the default socket buffers.
 const LARGE_BYTES: usize = 8 << 10;
+/// For the notifications of a few dozen containers that start at once.
+const NOTIFICATION_BYTES: usize = 1 << 20;
 
 /// Why the kernel did not do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -113,20 +115,24 @@ impl Wire {
 
     /// Receives the notifications of these groups. Such a socket must make no requests.
     pub(super) fn subscribe(&self, groups: &[u32]) -> Result<(), WireError> {
+        let _default_size = set_socket_recv_buffer_size_force(&self.socket, NOTIFICATION_BYTES);
         groups.iter().try_for_each(|it| self.socket.add_membership(*it)).map_err(WireError::Socket)
     }
 
-    /// An error counts as one, because it can stand for some that were lost.
-    pub(super) fn has_notification(&self) -> bool {
-        self.poll(RecvFlags::PEEK) != Err(Errno::AGAIN)
-    }
-
-    pub(super) fn discard_notifications(&self) {
-        while matches!(self.poll(RecvFlags::empty()), Ok(()) | Err(Errno::NOBUFS)) {}
-    }
-
-    fn poll(&self, flags: RecvFlags) -> Result<(), Errno> {
-        rustix::net::recv(&self.socket, &mut [0; 1][..], flags | RecvFlags::DONTWAIT).map(drop)
+    /// Passes the type and the body of each waiting notification on. False if some were lost.
+    pub(super) fn take_notifications(&self, mut each: impl FnMut(u16, &[u8])) -> bool {
+        let (mut datagram, mut is_complete) = (vec![0; LARGE_BYTES], true);
+        loop {
+            match rustix::net::recv(&self.socket, &mut datagram[..], RecvFlags::DONTWAIT) {
+                Ok((length, _)) => messages(&datagram[..length]).for_each(|read| match read {
+                    Ok(message) => each(message.message_type(), message.payload()),
+                    Err(_truncated) => is_complete = false,
+                }),
+                Err(Errno::NOBUFS) => is_complete = false,
+                Err(Errno::INTR) => {}
+                Err(error) => return is_complete && error == Errno::AGAIN,
+            }
+        }
     }
 
     /// Asks for one thing, and waits for the kernel's yes or no.

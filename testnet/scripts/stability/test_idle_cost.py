@@ -77,22 +77,22 @@ def test_flushes_of_a_cron_run(cluster):
     assert CRON_RUNS <= len(flushes) <= (CRON_RUNS + 1) * FLUSHES_PER_RUN, flushes
 
 
-def test_unchanged_network_is_not_listed(cluster):
+def test_unchanged_interfaces_are_not_listed(cluster):
     host = cluster.first
     host.cli("run", "-d", "--name=web", "--stop-signal=KILL", "busybox", "sleep", "999")
     wait_until("the task", lambda: host.processes("sleep", "999"))
 
-    def lists_links(change=None):
+    def listed(change=None):
         with traced(cluster, "sendto") as requests:
             if change:
                 run(*host.prefix, "ip", *change)
             time.sleep(2 * AUDIT_EVERY_S)
-        dumps = [line for line in requests if "RTM_GETLINK" in line and "DUMP" in line]
         # The check of the firewall asks only for bridges.
-        return any("IFLA_LINKINFO" not in line for line in dumps)
+        dumps = [line for line in requests if "DUMP" in line and "IFLA_LINKINFO" not in line]
+        return {kind for kind in ("RTM_GETLINK", "RTM_GETADDR") if kind in "".join(dumps)}
 
-    wait_until("the audits of the start to end", lambda: not lists_links())
-    assert lists_links(["address", "add", "127.9.9.9/8", "dev", "lo"])
+    wait_until("the audits of the start to end", lambda: not listed())
+    assert listed(["link", "add", "other", "type", "bridge"]) == {"RTM_GETADDR"}
 
 
 def test_the_log_is_rotated(cluster):

@@ -12,12 +12,12 @@ use crate::net::route::{self, Host, Trait};
 /// `steps` create the interface. Returns the tasks whose veth is gone.
 pub(super) fn restore(
     state: &mut State,
+    host: &Host,
     names: &Names,
     (subnet, prefix): (Subnet, Option<Prefix6>),
     steps: &[Step],
 ) -> Result<Vec<String>, BridgeError> {
     let (hands, name) = (&mut state.hands, &names.bridge);
-    let host = Host::look(&mut hands.links)?;
     let present = host.link(name);
     let is_whole = present.is_some_and(|link| {
         link.is_up

@@ -20,13 +20,21 @@ pub(super) struct Held {
     pub(super) spoken: BTreeSet<Protocol>,
     /// Somebody is taking it off.
     pub(super) leaving: bool,
+    /// Somebody waits for that.
+    pub(super) is_awaited: bool,
     /// Its veth is down on purpose.
     pub(super) is_disconnected: bool,
 }
 
 impl Held {
     pub(super) fn new(address: Ipv4Addr) -> Self {
-        Self { address, spoken: BTreeSet::new(), leaving: false, is_disconnected: false }
+        Self {
+            address,
+            spoken: BTreeSet::new(),
+            leaving: false,
+            is_awaited: false,
+            is_disconnected: false,
+        }
     }
 }
 

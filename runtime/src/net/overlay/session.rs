@@ -18,7 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::audit::AuditTimer;
+use super::audit::Audit;
 use super::daemon::SOCKET;
 use super::floating;
 use super::handover::Sockets;
@@ -136,7 +136,7 @@ pub(crate) struct Session {
     /// The router's address on the bridge, once the host's routes lead there.
     uplink: Option<Ipv4Addr>,
     routes: HostRoutes,
-    audit_timer: AuditTimer,
+    audit: Audit,
     uncabled: Vec<String>,
     vouched: Option<BTreeSet<Subnet>>,
 }
@@ -177,8 +177,8 @@ impl Session {
         let daemon = open().map_err(|error| format!("its daemon does not start: {error}"))?;
         let in_router = || executor::enter(daemon.namespace.as_fd()).map_err(|it| chain(&it));
         let (mut wire, listener) = (in_router()?, in_router()?);
-        let audit_timer = Wire::open(NETLINK_ROUTE)
-            .and_then(|host| AuditTimer::new([host, listener]))
+        let audit = Wire::open(NETLINK_ROUTE)
+            .and_then(|host| Audit::new(host, listener))
             .map_err(|it| chain(&it))?;
         let router = Host::look(&mut wire).map_err(|it| chain(&it))?;
         let plugged = router::plugged(&router, config.block);
@@ -194,7 +194,7 @@ impl Session {
             ports,
             uplink: None,
             routes: HostRoutes::default(),
-            audit_timer,
+            audit,
             uncabled: Vec::new(),
             vouched: None,
         })
@@ -295,7 +295,7 @@ impl Session {
                 .push(format!("this host and its ingress ports cannot reach services: {why}"));
         }
         if is_new {
-            self.audit_timer.note_change();
+            self.audit.note_new_plan();
         }
         status.host_networks.clone_from(self.routes.networks());
         Ok(status)
@@ -304,10 +304,10 @@ impl Session {
     /// Compares the bridge, the router's interfaces and the host's routes with what they should be.
     /// Returns the router's address on the bridge.
     fn audit(&mut self, bridge: &Bridge) -> Result<Ipv4Addr, Box<dyn Error>> {
-        self.audit_timer.restart();
-        self.uncabled = bridge.restore_links()?;
+        self.audit.begin(self.uplink.is_none());
+        self.uncabled = bridge.restore_links_by(|wire| self.audit.host.look(wire))?;
         self.uncabled.retain(|task| task != UPLINK_TASK);
-        let router = Host::look(&mut self.wire)?;
+        let router = self.audit.router.look(&mut self.wire)?;
         self.plugged = router::plugged(&router, self.config.block);
         let address = match bridge.address_of(UPLINK_TASK) {
             Some(address) if router::has_uplink(&router, address) => address,
@@ -332,7 +332,7 @@ impl Session {
     ) -> Result<(), Box<dyn Error>> {
         self.uplink = self.uplink.filter(|known| bridge.address_of(UPLINK_TASK) == Some(*known));
         let address = match self.uplink {
-            Some(address) if !self.is_audit_due() => address,
+            Some(address) if !self.audit.is_due() => address,
             _ => self.audit(bridge)?,
         };
         if let Some(plan) = &self.sent {
@@ -351,8 +351,8 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) fn is_audit_due(&self) -> bool {
-        self.audit_timer.is_due()
+    pub(crate) fn is_audit_due(&mut self) -> bool {
+        self.audit.is_due()
     }
 
     pub(crate) fn release_addresses(&mut self, bridge: &Bridge) -> io::Result<()> {
