@@ -96,13 +96,12 @@ pub(super) async fn estimate(
 
 impl Capture<'_> {
     async fn group(&self, indices: BTreeSet<usize>, outcomes: &mut [Outcome]) {
-        let methods = [Method::Incremental, Method::Incremental, Method::Full];
-        for (attempt, method) in methods.into_iter().enumerate() {
+        for method in [Method::Incremental, Method::Incremental, Method::Full] {
             let (opened, group) = self.open_group(&indices, outcomes).await;
             let results = match group.save(method).await.map_err(cause) {
                 Ok(None) => continue,
                 // The next attempt succeeds, or reports the error that restic has swallowed.
-                Err(why) if why.contains(STALLED) && attempt == 0 => continue,
+                Err(why) if why.contains(STALLED) && method != Method::Full => continue,
                 Ok(Some(contents)) => contents.into_iter().map(Outcome::Saved).collect(),
                 Err(why) => vec![Outcome::Failed(why); opened.len()],
             };

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::operation::Progress;
 use super::relay::Relay;
 use super::restic_errors::{Errors, Fault, STALLED};
-use super::stall::{STALLED_AFTER, stalled};
+use super::stall::{REMOTE_STALLED_AFTER, STALLED_AFTER, stalled};
 use super::{cause, failed};
 use crate::agent::Agent;
 use crate::error::ServiceError;
@@ -60,6 +60,7 @@ pub(super) struct Restic {
     env: BTreeMap<String, String>,
     options: Vec<String>,
     ssh_files: Vec<File>,
+    stalled_after: Duration,
     _relay: Option<Relay>,
 }
 
@@ -139,11 +140,13 @@ impl Restic {
             .map(|(name, value)| (name.to_owned(), value))
             .chain(repository.env.clone())
             .collect();
+        let is_local = backend == Backend::Path && relay.is_none();
         let mut restic = Self {
             node: agent.facts.name.clone(),
             env,
             options: Vec::new(),
             ssh_files: Vec::new(),
+            stalled_after: if is_local { STALLED_AFTER } else { REMOTE_STALLED_AFTER },
             _relay: relay,
         };
         if let Backend::Sftp(destination) = backend {
@@ -261,7 +264,7 @@ impl Restic {
         let (stdout, stderr, mut errors, mut output) =
             (child.stdout.take(), child.stderr.take(), Errors::default(), Vec::new());
         let (status, began) = (tokio::sync::watch::Sender::new(Message::default()), Instant::now());
-        let (pid, status_bytes) = (child.id(), AtomicU64::new(0));
+        let (pid, status_bytes, idle) = (child.id(), AtomicU64::new(0), self.stalled_after);
         let read_output = async {
             let mut lines = BufReader::new(stdout?.take(OUTPUT_BYTES_MAX)).split(b'\n');
             while let Some(line) = lines.next_segment().await.ok()? {
@@ -301,7 +304,7 @@ impl Restic {
         let ended = tokio::select! {
             (ended, ..) = futures::future::join3(child.wait(), read_output, read_errors) => Ok(ended.map_err(failed)?),
             _ = timeout(limit, report) => Err(format!("no result after {} s", limit.as_secs())),
-            () = stalled(pid, &status_bytes) => Err(format!("{STALLED} {} s", STALLED_AFTER.as_secs())),
+            () = stalled(pid, &status_bytes, idle) => Err(format!("{STALLED} {} s", idle.as_secs())),
         };
         match &ended {
             Ok(status) if errors.text().is_empty() => errors.add(&status.to_string()),

@@ -7,8 +7,9 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Longer than any of restic's delays between retries.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(120);
+/// Waiting for a network looks the same. restic and TCP give up after a quarter of an hour.
+pub(super) const REMOTE_STALLED_AFTER: Duration = Duration::from_secs(20 * 60);
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// More than renewing a lock takes.
 const BYTES_MIN: u64 = 32 << 10;
@@ -41,13 +42,21 @@ impl Work {
     }
 }
 
-/// Returns once the process has stalled, and never if the kernel has no counters for it.
+/// One flush to a slow disk can take minutes.
+fn waits_for_disk(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('D')))
+}
+
+/// Returns once the process has been idle for `limit`, and never if the kernel has no counters for it.
 /// `progress_bytes` counts its progress lines, which are not work.
-pub(super) async fn stalled(pid: Option<u32>, progress_bytes: &AtomicU64) {
+pub(super) async fn stalled(pid: Option<u32>, progress_bytes: &AtomicU64, limit: Duration) {
     let mut idle = Idle::default();
-    while idle.time < STALLED_AFTER {
+    while idle.time < limit {
         tokio::time::sleep(SAMPLE_EVERY).await;
-        if let Some(work) = pid.and_then(Work::of) {
+        if let Some(work) = pid.filter(|pid| !waits_for_disk(*pid)).and_then(Work::of) {
             let bytes = work.bytes.saturating_sub(progress_bytes.load(Ordering::Relaxed));
             idle.add_sample(Work { bytes, ..work });
         }
