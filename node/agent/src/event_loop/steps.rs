@@ -239,7 +239,10 @@ impl Running {
             running.begin_probes((id, None));
         }
         running.adopt_sidecars(parts.sidecars);
-        running.runtime.active_tasks().into_iter().for_each(|task| running.set_oom_score(task));
+        // Before the guard starts, whose scores must replace these.
+        for task in running.runtime.active_tasks() {
+            running.set_oom_score(task, Duration::ZERO);
+        }
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {
             tracing::warn!(task = %orphan, "stopping an unclaimed task");

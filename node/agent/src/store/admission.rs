@@ -497,14 +497,13 @@ impl<'a> Admission<'a> {
             needs: needs::of_job(spec),
             assigned: Vec::new(),
         };
-        let scope = self.scope(&own.needs);
         let protection = Protection::of(&[own], self.caller, |_| Some(String::new()));
         let shares = |user: &&User<'_>| {
             user.is_confined
                 && user.name != spec.name
                 && user.needs.iter().any(|need| protection.shares_sandbox(need).is_some())
         };
-        let names: Vec<_> = scope.users.iter().filter(shares).map(User::describe).collect();
+        let names: Vec<_> = self.users().iter().filter(shares).map(User::describe).collect();
         (!names.is_empty()).then(|| format!("it shares a volume or network namespace with {}, which only admins may change until this job is removed", few(names).join(", ")))
     }
 
