@@ -92,7 +92,9 @@ def test_unchanged_interfaces_are_not_listed(cluster):
         return {kind for kind in ("RTM_GETLINK", "RTM_GETADDR") if kind in "".join(dumps)}
 
     wait_until("the audits of the start to end", lambda: not listed())
-    assert listed(["link", "add", "other", "type", "bridge"]) == {"RTM_GETADDR"}
+    # All are listed every five minutes, which can fall into one of these.
+    audits = [listed(["link", "add", name, "type", "bridge"]) for name in ("first", "second")]
+    assert {"RTM_GETADDR"} in audits
 
 
 def test_the_log_is_rotated(cluster):
