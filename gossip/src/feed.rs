@@ -418,6 +418,9 @@ impl Feed {
         {
             permit.send(event);
         }
+        if self.outbox.is_empty() {
+            self.outbox.shrink_to(EVENTS_MAX);
+        }
     }
 
     /// For what may be lost when the agent is slow.

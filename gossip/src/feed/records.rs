@@ -92,7 +92,7 @@ impl Feed {
         let is_awaited = !committed.appends.is_empty();
         for (ticket, written) in committed.appends {
             if let Ok(end) = written {
-                self.receipts.expect(ticket, end);
+                self.receipts.expect(ticket, end, now);
                 self.outbox.extend(self.receipts.confirmed(ticket, end));
             }
         }

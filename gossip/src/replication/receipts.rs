@@ -1,6 +1,7 @@
 //! Which appends are on whose disk: told once for each append and member.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use gossip_core::id::NodeId;
 
@@ -9,20 +10,24 @@ use crate::api::Event;
 /// The most appends whose copies are still followed; the oldest are let go first.
 const FOLLOWED_MAX: usize = 16_384;
 
+/// Ten times as long as any request waits. A new member confirms all followed appends at once.
+const FOLLOWED_FOR: Duration = Duration::from_secs(60);
+
 /// Appends in their order, each behind the number after its last record.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
-    tickets: VecDeque<(u64, u64)>,
+    tickets: VecDeque<(u64, u64, Instant)>,
     stored: BTreeMap<NodeId, u64>,
 }
 
 impl Receipts {
     /// The append `ticket` ends before `end` and is on this disk.
-    pub(crate) fn expect(&mut self, ticket: u64, end: u64) {
+    pub(crate) fn expect(&mut self, ticket: u64, end: u64, now: Instant) {
+        self.tickets.drain(..self.tickets.partition_point(|(.., until)| *until <= now));
         if self.tickets.len() == FOLLOWED_MAX {
             self.tickets.pop_front();
         }
-        self.tickets.push_back((end, ticket));
+        self.tickets.push_back((end, ticket, now + FOLLOWED_FOR));
     }
 
     /// Who is known to hold everything before `end` already.
@@ -39,8 +44,11 @@ impl Receipts {
             return Vec::new();
         }
         let [from, to] =
-            [before, next].map(|at| self.tickets.partition_point(|(end, _)| *end <= at));
-        self.tickets.range(from..to).map(|&(_, ticket)| Event::Persisted { ticket, by }).collect()
+            [before, next].map(|at| self.tickets.partition_point(|(end, ..)| *end <= at));
+        self.tickets
+            .range(from..to)
+            .map(|&(_, ticket, _)| Event::Persisted { ticket, by })
+            .collect()
     }
 }
 
@@ -58,14 +66,16 @@ mod tests {
             };
             events.into_iter().map(ticket).collect()
         };
-        let mut receipts = Receipts::default();
+        let (mut receipts, now) = (Receipts::default(), Instant::now());
         for (ticket, end) in [(10, 1), (11, 3), (12, 3), (13, 9)] {
-            receipts.expect(ticket, end);
+            receipts.expect(ticket, end, now);
         }
         assert_eq!(tickets(receipts.persisted(a, 3)), [10, 11, 12]);
         assert_eq!(tickets(receipts.persisted(a, 2)), []);
         assert_eq!(tickets(receipts.persisted(b, 9)), [10, 11, 12, 13]);
         assert_eq!(tickets(receipts.persisted(a, 9)), [13]);
         assert_eq!(tickets(receipts.confirmed(14, 9)), [14, 14], "nothing new was written");
+        receipts.expect(15, 10, now + FOLLOWED_FOR);
+        assert_eq!(tickets(receipts.persisted(NodeId::new([3; 32]), 10)), [15]);
     }
 }
