@@ -1,6 +1,7 @@
 //! An ordered set and map that allocate only what they hold. They are stored as B-trees are.
 //!
 //! Every job and object has several with one or two entries, where a B-tree would allocate eleven.
+//! Tombstones are many, but come in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, RangeBounds};
@@ -28,7 +29,20 @@ impl<T: Ord> CompactSet<T> {
     }
 
     pub fn extend(&mut self, values: impl IntoIterator<Item = T>) {
-        values.into_iter().for_each(|value| self.insert(value));
+        let new: Vec<_> = values.into_iter().filter(|value| !self.contains(value)).collect();
+        if !new.is_empty() {
+            self.0.reserve_exact(new.len());
+            self.0.extend(new);
+            // The stable sort merges the sorted part in linear time.
+            self.0.sort();
+            self.0.dedup();
+        }
+    }
+
+    pub fn remove_all(&mut self, values: &[T]) {
+        let values: BTreeSet<_> = values.iter().collect();
+        self.0.retain(|value| !values.contains(value));
+        self.0.shrink_to_fit();
     }
 
     pub fn retain(&mut self, keeps: impl FnMut(&T) -> bool) {
@@ -150,6 +164,10 @@ mod tests {
             compact.0.insert(key);
             compact.1.insert(key, value);
             trees.0.insert(key);
+            compact.0.extend([value + 9, value, value + 9]);
+            trees.0.extend([value + 9, value]);
+            compact.0.remove_all(&[key + 3]);
+            trees.0.remove(&(key + 3));
             trees.1.insert(key, value);
             let bytes = to_cbor(&trees).expect("encodes");
             assert_eq!(to_cbor(&compact).expect("encodes"), bytes);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use gossip_core::checkpoint::Jobs;
+use gossip_core::compact::CompactSet;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
@@ -99,7 +100,7 @@ pub(crate) struct Documents {
     parked: BTreeMap<JobId, Vec<Offer>>,
     load: BTreeMap<NodeId, Load>,
     /// Jobs that were removed a while ago: no change of theirs says anything any more.
-    buried: BTreeSet<JobId>,
+    buried: CompactSet<JobId>,
     /// Changes are only gathered, until all are there.
     gathers: bool,
 }
@@ -124,8 +125,8 @@ impl Documents {
 
     /// Drops these jobs' documents, and whatever still comes for them.
     pub(crate) fn bury(&mut self, jobs: &[JobId]) {
+        self.buried.extend(jobs.iter().copied());
         for job in jobs {
-            self.buried.insert(*job);
             self.jobs.remove(job);
             for one in self.parked.remove(job).unwrap_or_default() {
                 self.unload(&one);
@@ -133,13 +134,9 @@ impl Documents {
         }
     }
 
-    pub(crate) fn is_buried(&self, job: &JobId) -> bool {
-        self.buried.contains(job)
-    }
-
     /// Drops these jobs' tombstones.
     pub(crate) fn forget(&mut self, jobs: &[JobId]) {
-        jobs.iter().for_each(|job| _ = self.buried.remove(job));
+        self.buried.remove_all(jobs);
     }
 
     /// All jobs that were removed, but for those that are buried.

@@ -24,9 +24,11 @@ use crate::replication::document::{Chapter, Resting};
 use crate::replication::documents::{self, Documents, Offer};
 
 mod checkpoints;
+mod claims;
 mod floor;
 mod objects;
 use checkpoints::Checkpoints;
+use claims::OpenClaims;
 use floor::{Floors, Origin};
 
 /// The most addresses on a card.
@@ -102,6 +104,7 @@ pub(crate) struct Knowledge {
     objects: Documents,
     checkpoints: Checkpoints,
     floors: Floors,
+    claims: OpenClaims,
     suspects: Suspects,
 }
 
@@ -118,6 +121,7 @@ impl Knowledge {
             objects: Documents::default(),
             checkpoints: Checkpoints::default(),
             floors: Floors::default(),
+            claims: OpenClaims::default(),
         }
     }
 
@@ -344,6 +348,7 @@ impl Knowledge {
         match meaning {
             Meaning::Update(update) => {
                 self.note_member(&log, &update);
+                self.claims.apply(log.node, &update);
                 if let Update::Buried(jobs) = &update {
                     self.documents.bury(jobs);
                 }
@@ -361,6 +366,7 @@ impl Knowledge {
                 if !self.begin_checkpoint(log, number, covers) {
                     let opened = Update::Opened { card, holdings };
                     self.note_member(&log, &opened);
+                    self.claims.apply(log.node, &opened);
                     news.updates.push((log, opened));
                 }
             }

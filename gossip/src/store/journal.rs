@@ -51,8 +51,8 @@ const FORMAT_WHOLE: u32 = 1;
 pub(crate) const FILE: &str = "journal.redb";
 const LOCK: &str = "lock";
 
-/// Memory for pages of the journal: batches are read once and relayed rarely.
-const CACHE_BYTES: usize = 16 * 1024 * 1024;
+/// Enough for the tree's inner pages. Batches are rarely read again, and the kernel caches them.
+const CACHE_BYTES: usize = 512 * 1024;
 
 /// The longest reason kept for a rejected record.
 const REASON_CHARS_MAX: usize = 400;

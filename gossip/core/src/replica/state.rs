@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::by_node::ByNode;
+use crate::compact::CompactSet;
 use crate::id::{ContentHash, JobId, NodeId};
 use crate::job::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use crate::job::spec::{GroupSpec, JobKind, JobSpec};
@@ -60,7 +61,7 @@ pub struct State {
     /// Jobs of which some version shares no node with another job.
     avoiding: BTreeSet<JobId>,
     /// Jobs that were removed a while ago.
-    buried: BTreeSet<JobId>,
+    buried: CompactSet<JobId>,
     removals: Removals,
     objects: BTreeMap<ObjectId, Object>,
     /// The decoded objects that scheduling reads.
@@ -150,7 +151,7 @@ impl State {
             Update::Buried(jobs) => self.bury(jobs),
             Update::Object(id, update) => self.update_object(id, update),
             Update::Forgotten(jobs) => {
-                jobs.iter().for_each(|job| _ = self.buried.remove(job));
+                self.buried.remove_all(&jobs);
                 Touched::Nothing
             }
         }
@@ -243,7 +244,11 @@ impl State {
 
     /// Of these jobs nothing is left but that they were removed, and who may run them still.
     fn bury(&mut self, jobs: Vec<JobId>) -> Touched {
-        let gone: Vec<_> = jobs.into_iter().filter(|job| self.buried.insert(*job)).collect();
+        let gone: Vec<_> = jobs.into_iter().filter(|job| !self.buried.contains(job)).collect();
+        if gone.is_empty() {
+            return Touched::Nothing;
+        }
+        self.buried.extend(gone.iter().copied());
         let mut specs = BTreeSet::new();
         for job in &gone {
             let intent = self.jobs.remove(job).unwrap_or_default();

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use gossip_core::compact::CompactSet;
 use gossip_core::fact::{Record, Update};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::log::{Batch, Coverage, LogId};
@@ -35,7 +36,7 @@ struct Begun {
     is_known: bool,
     /// How many of its records were understood, beside the first.
     understood: u64,
-    tombstones: BTreeSet<JobId>,
+    tombstones: CompactSet<JobId>,
 }
 
 #[derive(Debug, Default)]
@@ -98,7 +99,7 @@ impl Knowledge {
                 }
             }
             Meaning::Update(Update::Buried(jobs)) => {
-                begun.into_iter().for_each(|begun| begun.tombstones.extend(jobs));
+                begun.into_iter().for_each(|begun| begun.tombstones.extend(jobs.iter().copied()));
                 self.floors.buried(at.0, jobs);
             }
             Meaning::Change(chapter, ..) => name(chapter.job),
@@ -127,10 +128,21 @@ impl Knowledge {
     }
 
     fn bury_anew(&mut self, log: LogId, mut jobs: Vec<JobId>, news: &mut News) {
-        jobs.retain(|job| !self.documents.is_buried(job));
+        jobs.retain(|job| !self.floors.has_tombstone(job) && self.floors.unsaid.insert(*job));
+        self.bury(log, jobs, news);
+    }
+
+    /// Frees the memory of those removed jobs whose tasks have ended. It needs no record, because
+    /// the journal has their removal until a checkpoint replaces that with a tombstone.
+    pub(crate) fn unload(&mut self, log: LogId, removed: &BTreeSet<JobId>, news: &mut News) {
+        let mut jobs: Vec<_> = removed.difference(&self.claims.jobs()).copied().collect();
+        jobs.retain(|job| self.documents.intent(job).is_some_and(|intent| intent.removed));
+        self.bury(log, jobs, news);
+    }
+
+    fn bury(&mut self, log: LogId, jobs: Vec<JobId>, news: &mut News) {
         if !jobs.is_empty() {
             self.documents.bury(&jobs);
-            self.floors.unsaid.extend(&jobs);
             news.updates.push((log, Update::Buried(jobs)));
         }
     }
@@ -152,7 +164,7 @@ impl Knowledge {
             && self.next_of(&log) == first
             && covers.is_read(&log.node, &self.held, self.covered(&log.node));
         let floor = Floor { first, covers, live: BTreeSet::new() };
-        let begun = Begun { floor, is_known, understood: 0, tombstones: BTreeSet::new() };
+        let begun = Begun { floor, is_known, understood: 0, tombstones: CompactSet::new() };
         self.checkpoints.begun.insert(log, begun);
         is_known
     }

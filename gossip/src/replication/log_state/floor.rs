@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_core::compact::CompactSet;
 use gossip_core::id::JobId;
 use gossip_core::log::{Coverage, LogId};
 
@@ -42,7 +43,7 @@ struct Log {
     named: BTreeMap<JobId, u64>,
     /// The last one that changes its first document, and where the earliest such change began.
     changed: BTreeMap<JobId, (u64, Origin)>,
-    tombstones: BTreeSet<JobId>,
+    tombstones: CompactSet<JobId>,
     floor: Floor,
 }
 
@@ -69,6 +70,10 @@ impl Floors {
         self.logs.values().any(|log| log.named.contains_key(job))
     }
 
+    pub(super) fn has_tombstone(&self, job: &JobId) -> bool {
+        self.logs.values().any(|log| log.tombstones.contains(job))
+    }
+
     /// Whether whoever made that change of a job has left it behind since.
     pub(super) fn is_below(&self, job: &JobId, origin: Origin) -> bool {
         self.logs.iter().any(|(id, log)| log.floor.leaves_out(id, job, origin))
@@ -76,7 +81,7 @@ impl Floors {
 
     /// A log has these tombstones.
     pub(super) fn buried(&mut self, log: LogId, jobs: &[JobId]) {
-        self.logs.entry(log).or_default().tombstones.extend(jobs);
+        self.logs.entry(log).or_default().tombstones.extend(jobs.iter().copied());
         jobs.iter().for_each(|job| _ = self.unsaid.remove(job));
     }
 
@@ -99,19 +104,19 @@ impl Floors {
     pub(super) fn forget(
         &mut self,
         (own, first): Origin,
-        kept: BTreeSet<JobId>,
+        kept: CompactSet<JobId>,
         dropped: &[LogId],
     ) -> Vec<JobId> {
         let Log { named, changed, tombstones, .. } = self.logs.entry(own).or_default();
         named.retain(|_, last| *last >= first);
         changed.retain(|_, (last, _)| *last >= first);
         let mut gone = std::mem::replace(tombstones, kept);
-        gone.extend(
-            dropped.iter().filter_map(|log| self.logs.remove(log)).flat_map(|it| it.tombstones),
-        );
-        gone.retain(|job| !self.logs.values().any(|log| log.tombstones.contains(job)));
+        for log in dropped.iter().filter_map(|log| self.logs.remove(log)) {
+            gone.extend(log.tombstones.iter().copied());
+        }
+        gone.retain(|job| !self.has_tombstone(job));
         // Of some writer this node may have an older log than whoever dropped the tombstone.
-        let (named, gone): (Vec<_>, _) = gone.into_iter().partition(|job| self.is_named(job));
+        let (named, gone): (Vec<_>, _) = gone.iter().copied().partition(|job| self.is_named(job));
         self.unsaid.extend(named);
         gone
     }

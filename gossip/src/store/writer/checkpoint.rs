@@ -1,8 +1,8 @@
-//! This node's own checkpoints: written once what its logs say in vain weighs more than the rest.
+//! This node's own checkpoints: written once its logs have grown by half of the last one.
 //!
 //! So the disk, the memory and the time of a start follow from what is there,
 //! not from how long it has been there, and on average a record is written
-//! twice at the most. A checkpoint is one commit with what it drops.
+//! at most three times. A checkpoint is one commit with what it drops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -32,22 +32,29 @@ const LOG_BYTES: u64 = SLACK_BYTES / 2;
 /// was removed since the last, each would be larger and later than that.
 const OLD_AFTER: Duration = Duration::from_secs(10);
 
+/// This many removed jobs leave the memory together. They do not wait for a checkpoint, because
+/// those get rarer as the state grows, and a removed node writes none.
+const UNLOAD_BATCH: usize = 100;
+
 impl Scribe {
-    fn age(&mut self, now: Instant) {
+    fn age(&mut self, now: Instant, round: &mut Round) {
         if now >= self.ageing.0 + OLD_AFTER {
+            if self.ageing.1.len() >= UNLOAD_BATCH {
+                self.knowledge.unload(self.author.log, &self.ageing.1, &mut round.news);
+            }
             let lately = (now, self.knowledge.documents().removed());
             self.removed.extend(std::mem::replace(&mut self.ageing, lately).1);
             self.removed.retain(|job| self.ageing.1.contains(job));
         }
     }
 
-    /// Whether what was written since the last checkpoint outweighs it.
+    /// Whether enough was written since the last checkpoint.
     fn is_heavy(&self) -> bool {
         let Author { log, .. } = &self.author;
         let (kept, said) = self.knowledge.weight(&log.node);
         let logs = logs_of(&log.node, self.knowledge.held()).count() as u64;
         let earlier = logs.saturating_sub(1).saturating_mul(LOG_BYTES);
-        kept.saturating_add(earlier) > said.saturating_mul(2).saturating_add(SLACK_BYTES)
+        kept.saturating_add(earlier) > said.saturating_add(SLACK_BYTES.max(said / 2))
             && self.journal.room() == Room::Enough
             && self.can_tell()
     }
@@ -69,7 +76,7 @@ impl Scribe {
         round: &mut Round,
         reports: &mpsc::Sender<Report>,
     ) -> Result<(), JournalError> {
-        self.age(Instant::now());
+        self.age(Instant::now(), round);
         if !self.is_heavy() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Returns freed heap memory to the kernel after start-up, and then whenever the agent is quiet.
+//! Returns freed heap memory to the kernel every few minutes, at a quiet moment if there is one.
 
 use std::time::Duration;
 
@@ -9,19 +9,18 @@ use crate::agent::Agent;
 /// Nothing changed for so long: it has caught up.
 const QUIET: Duration = Duration::from_secs(8);
 
-/// In a cluster that is never quiet it has by then.
-const SETTLED_BY: Duration = Duration::from_secs(300);
+/// The longest wait for a quiet moment. A busy cluster has none.
+const SETTLED_BY: Duration = Duration::from_secs(30);
 
 /// Between two times.
-const AGAIN_AFTER: Duration = Duration::from_secs(300);
+const AGAIN_AFTER: Duration = Duration::from_secs(120);
 
 pub(crate) async fn settle(agent: Agent) {
     let settle = async {
-        let _never_quiet = timeout(SETTLED_BY, quiet(&agent)).await;
         loop {
+            let _never_quiet = timeout(SETTLED_BY, quiet(&agent)).await;
             runtime::trim_heaps();
             sleep(AGAIN_AFTER).await;
-            quiet(&agent).await;
         }
     };
     agent.stop.run_until_cancelled(settle).await;

@@ -135,7 +135,10 @@ impl Core {
                 self.mark_panels(now, &node);
             }
             Touched::Job(job) => self.mark(now, [job]),
-            Touched::Buried(jobs) => self.mark(now, jobs),
+            Touched::Buried(jobs) => {
+                self.worker.bidding.forget_removed_jobs(&self.cluster);
+                self.mark(now, jobs);
+            }
             Touched::Members { gone, back } => self.parted(now, (&gone, &back)),
             Touched::Spec(hash) => {
                 self.with_allocations(|it, cx, _| it.adopt_spec(cx, &hash));

@@ -232,6 +232,11 @@ impl Bidder {
         Ok(())
     }
 
+    /// Drops the answered epochs of jobs that can have no further auction.
+    pub(crate) fn forget(&mut self, is_removed: impl Fn(&JobId) -> bool) {
+        self.answered.retain(|(job, _), _| !is_removed(job));
+    }
+
     /// The hold that an award of `driver` may turn into claims, if there is one.
     pub fn awardable(&self, driver: &NodeId, epoch: &Epoch) -> Option<&Hold> {
         let hold = self.ledger.held(epoch).filter(|hold| hold.driver == *driver)?;
@@ -357,6 +362,10 @@ mod tests {
         assert!(bidder.awardable(&DRIVER, &Epoch { counter: 3, tender: 2 }).is_some());
         let stranger = NodeId::new([9; 32]);
         assert!(bidder.awardable(&stranger, &Epoch { counter: 3, tender: 2 }).is_none());
+        for (is_removed, left) in [(false, 1), (true, 0)] {
+            bidder.forget(|_| is_removed);
+            assert_eq!(bidder.answered.len(), left);
+        }
     }
 
     #[test]

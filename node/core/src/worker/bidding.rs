@@ -90,6 +90,10 @@ impl Bidding {
         &self.bidder
     }
 
+    pub(crate) fn forget_removed_jobs(&mut self, cluster: &Cluster) {
+        self.bidder.forget(|job| cluster.state().job(job).is_some_and(|intent| intent.removed));
+    }
+
     pub(super) fn ledger_mut(&mut self) -> &mut Ledger {
         &mut self.bidder.ledger
     }

@@ -154,6 +154,13 @@ impl Host {
         });
     }
 
+    fn unload(&mut self) {
+        self.commit(|scribe, round| {
+            let removed = scribe.knowledge.documents().removed();
+            scribe.knowledge.unload(scribe.author.log, &removed, &mut round.news);
+        });
+    }
+
     /// One piece of what it lacks of what the other has, if there is any.
     fn pull(&mut self, from: &mut Self, dice: &mut StdRng) -> bool {
         let theirs = from.scribe.as_mut().expect("runs");
@@ -337,6 +344,7 @@ fn run(seed: u64) {
             1 => one.checkpoint(),
             2 if dice.random_bool(0.5) => one.save_or_restore(other, dice),
             3..=8 => drop(one.pull(other, dice)),
+            9 => one.unload(),
             _ => one.act(dice),
         }
     }
@@ -392,10 +400,31 @@ fn a_job_that_was_removed_a_while_ago_goes_with_the_first_checkpoint() {
         let mut host = Host::new(key, cluster, chain);
         host.append(vec![Entry::Edit { job: JobId::new([1; 16]), edit: Edit::Remove }]);
         let scribe = host.scribe.as_mut().expect("runs");
-        (0..looks).for_each(|_| scribe.age(scribe.ageing.0 + super::OLD_AFTER));
+        (0..looks)
+            .for_each(|_| scribe.age(scribe.ageing.0 + super::OLD_AFTER, &mut Round::default()));
         scribe.checkpoint(&mut Round::default()).expect("written");
         assert_eq!(scribe.knowledge.documents().removed().len(), jobs_left);
     }
+}
+
+#[test]
+fn removed_jobs_leave_the_memory_without_a_write_unless_a_task_still_runs() {
+    let key = Key::from_seed([1; 32]);
+    let (cluster, chain) = Chain::found(&key, 0);
+    let mut host = Host::new(key, cluster, chain);
+    let jobs: Vec<_> = (0..super::UNLOAD_BATCH as u8).map(|n| JobId::new([n; 16])).collect();
+    host.append(vec![Entry::Fact(Record::Claim(claim(jobs[0], 1, 1)))]);
+    host.append(jobs.iter().map(|&job| Entry::Edit { job, edit: Edit::Remove }).collect());
+    let before = (host.hash(), host.kept());
+    for left in [&jobs[..], &jobs[..1]] {
+        host.commit(|scribe, round| scribe.age(scribe.ageing.0 + super::OLD_AFTER, round));
+        assert!(host.state.jobs().map(|(job, _)| job).eq(left));
+        assert!(host.knowledge().documents().removed().iter().eq(left));
+    }
+    assert_eq!((host.hash(), host.kept()), before);
+    host.checkpoint();
+    host.restart();
+    assert!(jobs.iter().all(|job| host.state.job(job).is_some_and(|intent| intent.removed)));
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn run(seed: u64) {
     for step in 1..=120 {
         let (at, further) = (dice.random_range(0..3), dice.random_range(1..3));
         let [one, other] = hosts.get_disjoint_mut([at, (at + further) % 3]).expect("two");
-        match (dice.random_range(0..20), live(one).into_iter().nth(dice.random_range(0..3))) {
+        match (dice.random_range(0..22), live(one).into_iter().nth(dice.random_range(0..3))) {
             (0, _) => one.restart(),
             (1..=2, _) => one.checkpoint(),
             (3, _) => one.save_or_restore(other, dice),
@@ -63,6 +63,7 @@ fn run(seed: u64) {
                 one.append(vec![Entry::Edit { job, edit: Edit::Remove }]);
                 removed.extend(wanted.take(&job));
             }
+            (20.., _) => one.unload(),
             _ => {
                 one.append(submit(JobId::new([step; 16]), 1));
                 wanted.insert(JobId::new([step; 16]));
