@@ -33,6 +33,20 @@ impl Runtime {
     /// Gives each process of a task the OOM score for its resident bytes, unless it has a negative one of
     /// its own. Setting a score at the launch would rule out the processes that are prepared in advance.
     pub fn set_oom_scores(&self, group: &TaskGroup, score: impl Fn(u64) -> i32) -> Option<()> {
+        self.replace_oom_scores(group, |own| !own.starts_with(b"-"), score)
+    }
+
+    /// Scores only the processes that have no score yet, so it never undoes [`Self::set_oom_scores`].
+    pub fn init_oom_scores(&self, group: &TaskGroup, score: i32) -> Option<()> {
+        self.replace_oom_scores(group, |own| own == b"0\n", |_| score)
+    }
+
+    fn replace_oom_scores(
+        &self,
+        group: &TaskGroup,
+        is_replaced: fn(&[u8]) -> bool,
+        score: impl Fn(u64) -> i32,
+    ) -> Option<()> {
         let slot = Slot::open(self.shared().host.tree.as_ref()?, &group.0).ok()??;
         let inherited = fs::read("/proc/self/oom_score_adj").ok()?;
         let set = |pid: i32| {
@@ -41,7 +55,7 @@ impl Runtime {
                 fs::read_to_string(format!("/proc/{pid}/statm")).ok()?,
             );
             let pages: u64 = sizes.split(' ').nth(1)?.parse().ok()?;
-            fs::read(&path).ok().filter(|own| *own == inherited || !own.starts_with(b"-"))?;
+            fs::read(&path).ok().filter(|own| *own == inherited || is_replaced(own))?;
             fs::write(path, score(pages * rustix::param::page_size() as u64).to_string()).ok()
         };
         // The second pass finds what was forked during the first.
