@@ -415,6 +415,8 @@ fn only_an_unused_image_that_lost_its_last_name_is_collected_as_replaced() {
     drop(images);
     let images = shelf.open();
     let _held = images.hold(&used).unwrap();
+    assert_eq!(images.collectable(Some(Duration::from_secs(3_600))), []);
+    assert_eq!(images.collectable(None), [replaced]);
     assert_eq!(images.collect_replaced(Duration::from_secs(3_600)).unwrap().images, []);
     assert_eq!(images.collect_replaced(Duration::ZERO).unwrap().images, [replaced]);
 }

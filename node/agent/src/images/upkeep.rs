@@ -38,43 +38,65 @@ const ROOM_BYTES_MAX: u64 = 20 << 30;
 
 /// Looks after the images of this node until the agent goes down.
 pub(crate) async fn keep(manager: ImageManager) {
-    let mut old_at = Instant::now() + OLD_EVERY;
-    let mut shipped = Shipped { changes: manager.agent.store.changes(), checked: Vec::new() };
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(ROOM_EVERY) => {}
-            () = manager.agent.stop.cancelled() => return,
-        }
-        if shipped.collect(&manager, SHIPPED_UNUSED_FOR).await.is_err() {
-            return;
-        }
+    let mut collector = Collector {
+        changes: manager.agent.store.changes(),
+        used: Vec::new(),
+        was_short: false,
+        old_at: Instant::now() + OLD_EVERY,
+    };
+    while manager.agent.stop.run_until_cancelled(tokio::time::sleep(ROOM_EVERY)).await.is_some()
+        && collector.step(&manager).await.is_ok()
+    {
         // What was found damaged since is no longer bid with.
         manager.supply.touch();
-        let room = room(&manager.agent.facts.data);
-        let is_short = room.is_some_and(|(free, wanted)| free < wanted);
-        if !is_short && Instant::now() < old_at {
-            continue;
+    }
+}
+
+/// Reads the jobs only if an image could go that is not known to have a user.
+struct Collector {
+    changes: watch::Receiver<u64>,
+    /// The images that had a user at the last check. They keep it until the store changes.
+    used: Vec<Digest>,
+    was_short: bool,
+    old_at: Instant,
+}
+
+impl Collector {
+    async fn step(&mut self, manager: &ImageManager) -> Result<(), Gone> {
+        let (free, wanted) = room(&manager.agent.facts.data).unwrap_or_default();
+        let is_short = free < wanted;
+        if self.changes.has_changed().or(Err(Gone))? || is_short != self.was_short {
+            self.changes.mark_unchanged();
+            (self.used, self.was_short) = (Vec::new(), is_short);
         }
-        old_at = Instant::now() + OLD_EVERY;
-        let wanted = room.map_or(0, |(_, wanted)| wanted);
-        let Ok(needed) = needed(&manager).await else { return };
-        let Ok(settings) =
-            manager.agent.store.look(|core, _| core.state().cluster_settings()).await
-        else {
-            return;
+        let is_due = is_short || Instant::now() >= self.old_at;
+        if is_due {
+            self.old_at = Instant::now() + OLD_EVERY;
+        }
+        let candidates = move |images: &Images| {
+            let old = is_due.then(|| images.collectable((!is_short).then_some(UNUSED_FOR)));
+            Ok((images.shipped(SHIPPED_UNUSED_FOR), old.unwrap_or_default()))
         };
+        let (shipped, old) = in_store(manager, candidates).await.unwrap_or_default();
+        if shipped.iter().chain(&old).all(|id| self.used.contains(id)) {
+            return Ok(());
+        }
+        let needed = needed(manager).await?;
+        self.used.clone_from(&needed);
+        let settings = manager.agent.store.look(|core, _| core.state().cluster_settings()).await?;
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
-            if !settings.keep_replaced_images {
-                tell(images.collect_replaced(if is_short {
-                    REPLACED_KEPT_MIN
-                } else {
-                    UNUSED_FOR
-                }));
+            if is_due {
+                if !settings.keep_replaced_images {
+                    let age = if is_short { REPLACED_KEPT_MIN } else { UNUSED_FOR };
+                    tell(images.collect_replaced(age));
+                }
+                tell(images.collect(UNUSED_FOR, wanted));
             }
-            images.collect(UNUSED_FOR, wanted)
+            images.collect_shipped(&shipped, SHIPPED_UNUSED_FOR)
         };
-        tell(change_store(&manager, collect).await);
+        tell(change_store(manager, collect).await);
+        Ok(())
     }
 }
 
@@ -86,34 +108,6 @@ fn tell(removed: Result<Removed, ImageError>) {
             tracing::info!(images, bytes, "removed unused images");
         }
         Err(error) => tracing::warn!(error = chain(&error), "cannot remove old images"),
-    }
-}
-
-/// Removes the files of processes whose job was removed.
-struct Shipped {
-    changes: watch::Receiver<u64>,
-    /// Those that had a user at the last check. They keep it until the store changes.
-    checked: Vec<Digest>,
-}
-
-impl Shipped {
-    async fn collect(&mut self, manager: &ImageManager, age: Duration) -> Result<(), Gone> {
-        if self.changes.has_changed().or(Err(Gone))? {
-            self.changes.mark_unchanged();
-            self.checked.clear();
-        }
-        let old = match in_store(manager, move |images| Ok(images.shipped(age))).await {
-            Ok(old) if old.iter().any(|id| !self.checked.contains(id)) => old,
-            _ => return Ok(()),
-        };
-        let needed = needed(manager).await?;
-        self.checked.clone_from(&needed);
-        let collect = move |images: &Images| {
-            let _held = hold(images, &needed);
-            images.collect_shipped(&old, age)
-        };
-        tell(change_store(manager, collect).await);
-        Ok(())
     }
 }
 

@@ -107,11 +107,18 @@ impl Images {
     pub fn collect_replaced(&self, age: Duration) -> Result<Removed, ImageError> {
         let before = before_ms(age);
         self.0.take_away(|state| {
-            Ok(whole(state, |id, record| {
-                record.replaced_ms.is_some_and(|at| at.max(state.last_needed_ms(id)) <= before)
-                    && state.names_of(id).is_empty()
-            }))
+            Ok(whole(state, |id, record| is_old_replaced(state, id, record, before)))
         })
+    }
+
+    /// The images that [`Self::collect`] or [`Self::collect_replaced`] might remove: those that
+    /// were not needed for `age`, or of any age.
+    pub fn collectable(&self, age: Option<Duration>) -> Vec<Digest> {
+        let (state, before) = (self.0.state(), age.map_or(u64::MAX, before_ms));
+        let is_old = |id: &Digest, record: &ImageRecord| {
+            is_old_need(&state, id, record, before) || is_old_replaced(&state, id, record, before)
+        };
+        whole(&state, is_old).images
     }
 
     /// Files that plain processes brought along and that nobody needed for `age`: images that
@@ -169,6 +176,11 @@ fn before_ms(age: Duration) -> u64 {
 /// Whether an image came because a task needed it, and none did since.
 fn is_old_need(state: &State, id: &Digest, record: &ImageRecord, before: u64) -> bool {
     record.origin == Origin::Needed && state.last_needed_ms(id) < before
+}
+
+fn is_old_replaced(state: &State, id: &Digest, record: &ImageRecord, before: u64) -> bool {
+    record.replaced_ms.is_some_and(|at| at.max(state.last_needed_ms(id)) <= before)
+        && state.names_of(id).is_empty()
 }
 
 fn plan_removal(state: &State, wanted: &str, force: bool) -> Result<Plan, ImageError> {
