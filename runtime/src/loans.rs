@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use sha2::{Digest as _, Sha256};
-use tracing::{info, warn};
+use tracing::{debug, warn};
 
 use crate::call::Caller;
 use crate::container::{Container, Ids, Network, OverlayPort, Publish, Root};
@@ -405,7 +405,7 @@ impl Loans {
             attached => attached,
         };
         let attached = attached.map_err(|error| chain(&error))?;
-        info!(%id, address = %attached.address, "on the bridge");
+        debug!(%id, address = %attached.address, "on the bridge");
         let six = attached.address6.filter(|_| overlay.is_none());
         self.write_hosts(id, overlay.unwrap_or(attached.address), six, texts)
     }
@@ -569,7 +569,8 @@ fn wanted(id: &TaskId, container: &Container) -> Option<Wanted> {
 /// Changes what a file says where it is: it is seen in the container already.
 fn rewrite(path: &Path, text: &str) -> io::Result<()> {
     let flags = libc::O_NOFOLLOW | libc::O_CLOEXEC;
-    let mut file: File =
-        OpenOptions::new().write(true).truncate(true).custom_flags(flags).open(path)?;
-    file.write_all(text.as_bytes())
+    let mut file: File = OpenOptions::new().write(true).custom_flags(flags).open(path)?;
+    file.write_all(text.as_bytes())?;
+    // ext4 writes a file to the disk at once if it was emptied first.
+    file.set_len(text.len() as u64)
 }

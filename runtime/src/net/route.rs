@@ -257,6 +257,8 @@ pub(super) struct Cable<'a> {
 
 /// Lays a cable; both ends are still down.
 pub(super) fn make_cable(wire: &mut Wire, cable: &Cable<'_>) -> Result<(), WireError> {
+    // Otherwise the kernel makes a queue for each CPU, and waits for RCU to disable all but one.
+    let one_queue = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
     let mut far = LinkMessage::default();
     far.attributes = vec![
         LinkAttribute::IfName(cable.far.to_owned()),
@@ -264,6 +266,7 @@ pub(super) fn make_cable(wire: &mut Wire, cable: &Cable<'_>) -> Result<(), WireE
         LinkAttribute::Mtu(cable.mtu),
         LinkAttribute::NetNsFd(cable.netns.as_raw_fd()),
     ];
+    far.attributes.extend(one_queue.clone());
     let mut near = LinkMessage::default();
     near.attributes = vec![
         LinkAttribute::IfName(cable.near.to_owned()),
@@ -273,6 +276,7 @@ pub(super) fn make_cable(wire: &mut Wire, cable: &Cable<'_>) -> Result<(), WireE
             LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(far))),
         ]),
     ];
+    near.attributes.extend(one_queue);
     near.attributes.extend(cable.bridge.map(LinkAttribute::Controller));
     near.header.index = cable.index;
     wire.ask(NLM_F_CREATE | NLM_F_EXCL, RouteNetlinkMessage::NewLink(near))

@@ -46,7 +46,7 @@ impl Bridge {
 
     /// Returns no steps if the task is not attached.
     fn begin_detach(&self, task: &str) -> Vec<Step> {
-        // Whoever is at it does what we would do.
+        // A detach that is already running finishes first.
         let mut state = self.state_after(|_, other| other == task);
         let Some(held) = state.held.get_mut(task) else { return Vec::new() };
         held.leaving = true;
