@@ -23,8 +23,8 @@ use crate::replica::log::{Coverage, LogId};
 use crate::replica::object::{Body, ObjectId, is_superseded};
 use crate::replica::outcomes::Endings;
 
-/// The most jobs that one record buries.
-pub const BURIED_MAX: usize = 4096;
+/// The most jobs that one record buries, so that it fits into one batch of a checkpoint.
+pub const BURIED_MAX: usize = 1750;
 
 /// The tombstones that a node keeps of jobs that it changed: five weeks of one a minute.
 pub const TOMBSTONES_KEPT: usize = 50_000;

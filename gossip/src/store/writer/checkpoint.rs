@@ -25,6 +25,10 @@ use super::{Author, Report, Round, Scribe, orders};
 /// each minute comes to that within a day.
 const SLACK_BYTES: u64 = 128 * 1024;
 
+/// The journal rounds each batch up to a power of two. These fill 32 KiB, so a checkpoint wastes
+/// little and can reuse the pages of any earlier one.
+const BATCH_BYTES: usize = 30 * 1024;
+
 /// An earlier log counts as so many bytes: every member keeps track of each of them.
 const LOG_BYTES: u64 = SLACK_BYTES / 2;
 
@@ -145,7 +149,7 @@ impl Scribe {
         let mut jobs = self.knowledge.documents().fates(&self.removed);
         jobs.objects.extend(self.knowledge.object_histories());
         let records = gathering.finish(self.next(), covers, &jobs)?;
-        for records in batches(records) {
+        for records in batches(records, BATCH_BYTES) {
             let batch = Batch::sign(key, cluster, *current, self.next(), records);
             self.knowledge.learn(&batch, |_| false, &mut round.news);
             orders::keep(None, batch, round);

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::fact::{RECORD_BYTES_MAX, Record, Update};
-use gossip_core::log::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, LogId};
+use gossip_core::log::{BATCH_RECORDS_MAX, LogId};
 use gossip_core::object::ObjectId;
 
 use crate::api::Entry;
@@ -142,15 +142,13 @@ fn encode(record: &Record) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Splits records where a batch is full.
-pub(super) fn batches(records: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+/// Splits records where a batch is full. A record above `bytes_max` gets a batch of its own.
+pub(super) fn batches(records: Vec<Vec<u8>>, bytes_max: usize) -> Vec<Vec<Vec<u8>>> {
     let mut batches: Vec<Vec<Vec<u8>>> = Vec::new();
     let mut bytes = 0;
     for record in records {
         match batches.last_mut() {
-            Some(batch)
-                if batch.len() < BATCH_RECORDS_MAX && bytes + record.len() <= BATCH_BYTES_MAX =>
-            {
+            Some(batch) if batch.len() < BATCH_RECORDS_MAX && bytes + record.len() <= bytes_max => {
                 bytes += record.len();
                 batch.push(record);
             }

@@ -9,7 +9,7 @@ use gossip_core::fact::Record;
 use gossip_core::grant::Chain;
 use gossip_core::id::{NodeId, Signature};
 use gossip_core::invite::{Invitation, Refused};
-use gossip_core::log::{Batch, LogId, Place, place};
+use gossip_core::log::{BATCH_BYTES_MAX, Batch, LogId, Place, place};
 use gossip_core::moment::WallTime;
 use gossip_core::wire::Frame;
 use gossip_core::wire::gate::Refusal;
@@ -59,7 +59,7 @@ impl Scribe {
     pub(super) fn bundle(&mut self, round: &mut Round) {
         let records = std::mem::take(&mut round.own);
         let mut first = self.next() - records.len() as u64;
-        for records in batches(records) {
+        for records in batches(records, BATCH_BYTES_MAX) {
             let batch = Batch::unsigned(self.author.log, first, records);
             first = batch.end();
             keep(None, batch, round);
