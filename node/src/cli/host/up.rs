@@ -391,6 +391,8 @@ fn foreground(mut options: Options, remember: Option<Settings>) -> Result<u8, Fa
     let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG")
         .unwrap_or_else(|_unset| tracing_subscriber::EnvFilter::new(FILTER));
     runtime::share_heaps();
+    // This also limits the free space at the end of the second heap, which no trim returns.
+    runtime::map_large_allocations(512 << 10);
     let mut log = runtime::QueuedLog::start(options.data.join(super::paths::LOG));
     let queue = log.clone();
     // Refused only if somebody else set the logger up already.
