@@ -19,6 +19,7 @@ PEER_DATA = "/var/lib/peer"
 PEER = f"nsenter --net=/run/netns/peer starling --data {PEER_DATA}"
 STILL_STARTING = 75
 ON_VOLUME = "--constraint node.hostname==guest -v ledger:/data"
+NEW_TASK = f"{RUN} --rm {ON_VOLUME}"
 # MiB. BULK exceeds both the task's limit and the memory that the guest has left.
 SIZE, GROWN_SIZE = 256, 384
 BULK, TASK_MEMORY, SPARE_MEMORY = 160, 32, 96
@@ -114,7 +115,7 @@ def start_writer(guest: Guest) -> None:
 
 def write_at_task_limit(guest: Guest) -> None:
     with undisturbed(guest):
-        write_bulk(guest, BULK, passes=2, flags=f"-m {TASK_MEMORY}m")
+        write_bulk(guest, BULK, passes=2, runner=f"{NEW_TASK} -m {TASK_MEMORY}m {BUSYBOX}")
 
 
 def write_at_guest_limit(guest: Guest) -> None:
@@ -125,7 +126,8 @@ def write_at_guest_limit(guest: Guest) -> None:
         try:
             guest.run(f"fallocate -l {available - SPARE_MEMORY}M /run/ballast/file")
             before = reclaimed_mib(guest)
-            write_bulk(guest, BULK, passes=3)
+            # A node with so little memory accepts no new task.
+            write_bulk(guest, BULK, passes=3, runner="starling exec writer.1")
             expect("the kernel had to reclaim memory", reclaimed_mib(guest) - before > BULK, True)
         finally:
             guest.run("umount /run/ballast")
@@ -205,7 +207,7 @@ def undisturbed(guest: Guest) -> Iterator[None]:
     expect("pids of the writer and the mirrors", pids(), before)
 
 
-def write_bulk(guest: Guest, mib: int, passes: int, flags: str = "") -> None:
+def write_bulk(guest: Guest, mib: int, passes: int, runner: str = f"{NEW_TASK} {BUSYBOX}") -> None:
     """Write a large file through the page cache, and read it back from the device."""
     script = f"""
         trap 'rm /data/bulk' EXIT
@@ -217,7 +219,7 @@ def write_bulk(guest: Guest, mib: int, passes: int, flags: str = "") -> None:
         done
         [ "$(dd if=/data/bulk bs=1M iflag=direct | md5sum)" = "$(content | md5sum)" ]
     """
-    guest.run(f"{RUN} --rm {flags} {ON_VOLUME} {BUSYBOX} sh -ec {shlex.quote(script)}")
+    guest.run(f"{runner} sh -ec {shlex.quote(script)}")
 
 
 def check_volume(guest: Guest) -> None:
