@@ -24,7 +24,7 @@ const LOST_EVERY: usize = 5;
 const COPIES: usize = STAYING + 1;
 
 /// Each fires every second, and appends one byte to [`CRON_RUNS`].
-const SCHEDULES: usize = 6;
+const SCHEDULES: usize = 15;
 const CRON_RUNS: &str = "cron-runs";
 
 pub(super) struct Churn<'a> {
