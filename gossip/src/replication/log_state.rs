@@ -348,7 +348,7 @@ impl Knowledge {
         match meaning {
             Meaning::Update(update) => {
                 self.note_member(&log, &update);
-                self.claims.apply(log.node, &update);
+                self.claims.apply(log, &update);
                 if let Update::Buried(jobs) = &update {
                     self.documents.bury(jobs);
                 }
@@ -366,7 +366,7 @@ impl Knowledge {
                 if !self.begin_checkpoint(log, number, covers) {
                     let opened = Update::Opened { card, holdings };
                     self.note_member(&log, &opened);
-                    self.claims.apply(log.node, &opened);
+                    self.claims.apply(log, &opened);
                     news.updates.push((log, opened));
                 }
             }

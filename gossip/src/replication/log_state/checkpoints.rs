@@ -135,6 +135,10 @@ impl Knowledge {
     /// Frees the memory of those removed jobs whose tasks have ended. It needs no record, because
     /// the journal has their removal until a checkpoint replaces that with a tombstone.
     pub(crate) fn unload(&mut self, log: LogId, removed: &BTreeSet<JobId>, news: &mut News) {
+        // A checkpoint's specs come before its jobs, which may share one with a removed job.
+        if self.checkpoints.begun.values().any(|begun| !begun.is_known) {
+            return;
+        }
         let mut jobs: Vec<_> = removed.difference(&self.claims.jobs()).copied().collect();
         jobs.retain(|job| self.documents.intent(job).is_some_and(|intent| intent.removed));
         self.bury(log, jobs, news);

@@ -155,10 +155,16 @@ impl Host {
     }
 
     fn unload(&mut self) {
+        let with_tasks = |state: &State| -> Vec<_> {
+            let claimed: BTreeSet<_> = state.all_claims().map(|(_, it)| it.slot.job).collect();
+            state.jobs().map(|(job, _)| *job).filter(|job| claimed.contains(job)).collect()
+        };
+        let before = with_tasks(&self.state);
         self.commit(|scribe, round| {
             let removed = scribe.knowledge.documents().removed();
             scribe.knowledge.unload(scribe.author.log, &removed, &mut round.news);
         });
+        assert_eq!(with_tasks(&self.state), before);
     }
 
     /// One piece of what it lacks of what the other has, if there is any.
