@@ -18,6 +18,9 @@ use crate::usage::{Item, Usage, confirm};
 /// runs of a weekly job's image do not fetch it again.
 const UNUSED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// An image that has a user is marked as needed this often, so its week starts when the user goes.
+const MARKED_EVERY: Duration = Duration::from_secs(24 * 3600);
+
 /// How long files stay that plain processes brought along and that no job refers to: each
 /// run sends them anew, so that they are only kept for the next few of a loop.
 const SHIPPED_UNUSED_FOR: Duration = Duration::from_secs(10 * 60);
@@ -55,7 +58,7 @@ pub(crate) async fn keep(manager: ImageManager) {
 /// Reads the jobs only if an image could go that is not known to have a user.
 struct Collector {
     changes: watch::Receiver<u64>,
-    /// The images that had a user at the last check. They keep it until the store changes.
+    /// The images that had a user at the last check.
     used: Vec<Digest>,
     was_short: bool,
     old_at: Instant,
@@ -65,16 +68,18 @@ impl Collector {
     async fn step(&mut self, manager: &ImageManager) -> Result<(), Gone> {
         let (free, wanted) = room(&manager.agent.facts.data).unwrap_or_default();
         let is_short = free < wanted;
-        if self.changes.has_changed().or(Err(Gone))? || is_short != self.was_short {
+        let is_hourly = Instant::now() >= self.old_at;
+        if is_hourly {
+            self.old_at = Instant::now() + OLD_EVERY;
+        }
+        // A tag can move to another image without a change of the store.
+        if self.changes.has_changed().or(Err(Gone))? || is_short != self.was_short || is_hourly {
             self.changes.mark_unchanged();
             (self.used, self.was_short) = (Vec::new(), is_short);
         }
-        let is_due = is_short || Instant::now() >= self.old_at;
-        if is_due {
-            self.old_at = Instant::now() + OLD_EVERY;
-        }
+        let is_due = is_short || is_hourly;
         let candidates = move |images: &Images| {
-            let old = is_due.then(|| images.collectable((!is_short).then_some(UNUSED_FOR)));
+            let old = is_due.then(|| images.collectable((!is_short).then_some(MARKED_EVERY)));
             Ok((images.shipped(SHIPPED_UNUSED_FOR), old.unwrap_or_default()))
         };
         let (shipped, old) = in_store(manager, candidates).await.unwrap_or_default();
