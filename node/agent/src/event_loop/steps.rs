@@ -241,7 +241,7 @@ impl Running {
         running.adopt_sidecars(parts.sidecars);
         // Before the guard starts, whose scores must replace these.
         for task in running.runtime.active_tasks() {
-            running.set_oom_score(task);
+            running.set_oom_score(task, true);
         }
         running.keep_earlier(parts.ended);
         for orphan in parts.orphans {

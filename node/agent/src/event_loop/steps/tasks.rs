@@ -36,7 +36,7 @@ impl Running {
         match event {
             // The launch itself tells the core.
             runtime::Event::Started { id, .. } => {
-                self.set_oom_score(id);
+                self.set_oom_score(id, false);
                 Vec::new()
             }
             runtime::Event::Ended { id, end } => {
@@ -71,7 +71,8 @@ impl Running {
         group.is_some_and(|group| group.tasks.iter().all(|task| task.limits.memory_bytes.is_none()))
     }
 
-    pub(super) fn set_oom_score(&self, task: TaskId) {
+    /// An adopted task may have the score of an earlier size, which this replaces.
+    pub(super) fn set_oom_score(&self, task: TaskId, is_adopted: bool) {
         let Some(cap) = self.parts.agent.facts.memory_cap else { return };
         let Some(own) = self.allocation_of(&task) else { return };
         // A pod's sandbox uses next to nothing, and its end would restart the whole pod.
@@ -85,9 +86,14 @@ impl Running {
         let (runtime, score) =
             (self.runtime.clone(), budget::oom_score(0_i64.saturating_sub_unsigned(reserved), cap));
         self.parts.agent.tasks.spawn(async move {
-            tokio::time::sleep(SCORED_AFTER).await;
+            if !is_adopted {
+                tokio::time::sleep(SCORED_AFTER).await;
+            }
             if runtime.is_active(&task) {
-                let set = move || runtime.init_oom_scores(&runtime.task_group(&task)?, score);
+                let set = move || match runtime.task_group(&task)? {
+                    group if is_adopted => runtime.set_oom_scores(&group, |_| score),
+                    group => runtime.init_oom_scores(&group, score),
+                };
                 let _ended = tokio::task::spawn_blocking(set).await;
             }
         });
