@@ -330,6 +330,12 @@ impl Runtime {
         blocking(move || storage::owners(shared.caller.path())).await?
     }
 
+    /// The owners of the anonymous volumes alone.
+    pub async fn volume_owners(&self) -> io::Result<BTreeSet<String>> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || storage::volume_owners(shared.caller.path())).await?
+    }
+
     /// Deletes the writable layers and anonymous volumes of owners that have no task any more.
     pub async fn remove_storage(&self, owners: BTreeSet<String>) -> io::Result<()> {
         let shared = Arc::clone(&self.0.shared);

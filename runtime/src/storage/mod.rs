@@ -86,10 +86,19 @@ fn owner_of(name: &str) -> Option<&str> {
     (owner.len() == PART_BYTES && rest.len() == PART_BYTES).then_some(owner)
 }
 
-/// All layers and anonymous volumes with their owners.
-fn all(runtime: &Path) -> io::Result<impl Iterator<Item = (String, PathBuf)>> {
-    let paths = entries(&runtime.join(LAYERS))?.into_iter().chain(entries(&runtime.join(VOLUMES))?);
+/// The layers or anonymous volumes in `dir`, with their owners.
+fn owned(dir: &Path) -> io::Result<impl Iterator<Item = (String, PathBuf)> + use<>> {
+    let paths = entries(dir)?.into_iter();
     Ok(paths.filter_map(|path| Some((owner_of(path.file_name()?.to_str()?)?.to_owned(), path))))
+}
+
+fn all(runtime: &Path) -> io::Result<impl Iterator<Item = (String, PathBuf)>> {
+    Ok(owned(&runtime.join(LAYERS))?.chain(owned(&runtime.join(VOLUMES))?))
+}
+
+/// The owners that have an anonymous volume. Blocks.
+pub(crate) fn volume_owners(runtime: &Path) -> io::Result<BTreeSet<String>> {
+    Ok(owned(&runtime.join(VOLUMES))?.map(|(owner, _)| owner).collect())
 }
 
 /// The owners that have storage. Blocks.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use gossip_core::id::JobId;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::{CopyState, anonymous_owner};
-use starling_core::Core;
 
 use super::Launcher;
 use crate::error::ServiceError;
@@ -106,16 +105,9 @@ async fn collect(launcher: &Launcher) -> Result<bool, ServiceError> {
         doomed.extend(restartable.extract_if(..asked, is_unused));
     } else if !restartable.is_empty() && crate::images::is_short(&launcher.agent.facts.data) {
         // The layers of removed jobs must not fill the disk while a member is away.
-        let without_volumes = move |core: &Core, _| {
-            restartable.into_iter().partition::<Vec<_>, _>(|origin| {
-                core.state().lineage(origin).iter().all(|job| {
-                    core.state().spec_of(job).is_some_and(|(_, spec)| !spec.has_anonymous_volumes())
-                })
-            })
-        };
-        let (layers, with_data) = launcher.agent.store.look(without_volumes).await?;
-        doomed.extend(layers);
-        restartable = with_data;
+        let with_data = launcher.agent.runtime.volume_owners().await.map_err(failed)?;
+        doomed
+            .extend(restartable.extract_if(.., |origin| !with_data.contains(&origin.to_string())));
     }
     if !doomed.is_empty() {
         let owners = doomed.iter().map(JobId::to_string).collect();
