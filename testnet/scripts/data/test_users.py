@@ -3,6 +3,7 @@
 import json
 
 from ..common import image_name, wait_until
+from ..hardware import disk_filled
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -16,7 +17,7 @@ from ..volumes.steps import (
     run_batch,
     start_service,
 )
-from .conftest import load_images
+from .conftest import DISK_BYTES, load_images
 from .steps import (
     MOUNT,
     claim,
@@ -168,6 +169,23 @@ def test_force_deletes_data_without_an_unreachable_node(cluster):
     wait_until("n3 to be lost", lambda: n1.read("status")["view"]["silent"], TIMEOUT)
     n1.cli("rm", "report")
     expect_error(n1, "in_use", "image", "rm", image_name("rare"))
+
+
+def test_full_disk_frees_layers_but_no_volume_without_an_unreachable_node(cluster):
+    n1, _, n3 = cluster.hosts
+    n1.cli(*RUN, "--name", "plain", *on(n1), BUSYBOX, "touch", "/in-layer")
+    n1.cli(*RUN, "--name", "kept", *on(n1), image_name("stateful"), "touch", "/data/in-volume")
+    n3.power_off()
+    wait_until("n3 to be lost", lambda: n1.read("status")["view"]["silent"], TIMEOUT)
+    n1.cli("rm", "plain", "kept")
+    # The third log causes a checkpoint, which drops the specs of both jobs.
+    for _ in range(2):
+        n1.cli("down")
+        n1.up()
+    assert n1.find("in-layer")
+    with disk_filled(n1, free=DISK_BYTES // 14):
+        wait_until("the layer to be deleted", lambda: not n1.find("in-layer"), TIMEOUT)
+    assert n1.find("in-volume")
 
 
 def test_inherited_anonymous_volume_outlives_both_containers(cluster):
