@@ -14,11 +14,10 @@ use super::{ImageManager, change_store, in_store};
 use crate::error::Gone;
 use crate::usage::{Item, Usage, confirm};
 
-/// How long an image that no task runs from stays: over a long weekend, so that Monday's
-/// runs of a weekly job's image do not fetch it again.
-const UNUSED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A week, so that a weekly job does not fetch its image again, plus [`MARKED_EVERY`].
+const UNUSED_FOR: Duration = Duration::from_secs(8 * 24 * 3600);
 
-/// An image that has a user is marked as needed this often, so its week starts when the user goes.
+/// An image that has a user is marked as needed this often.
 const MARKED_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// How long files stay that plain processes brought along and that no job refers to: each
@@ -86,9 +85,17 @@ impl Collector {
         if shipped.iter().chain(&old).all(|id| self.used.contains(id)) {
             return Ok(());
         }
+        let (settings, can_confirm) = manager
+            .agent
+            .store
+            .look(|core, _| (core.state().cluster_settings(), confirm::all_are_reachable(core)))
+            .await?;
+        // An unreachable member can still start a removed job, whose spec may be gone here.
+        if !can_confirm && !is_short {
+            return Ok(());
+        }
         let needed = needed(manager).await?;
         self.used.clone_from(&needed);
-        let settings = manager.agent.store.look(|core, _| core.state().cluster_settings()).await?;
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
             if is_due {
