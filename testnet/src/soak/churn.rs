@@ -23,8 +23,9 @@ const LOST_EVERY: usize = 5;
 /// Of each round's service: one for each host.
 const COPIES: usize = STAYING + 1;
 
-/// Each fires every second, and appends one byte to [`CRON_RUNS`].
-const SCHEDULES: usize = 15;
+/// Each fires every second, and appends one byte to [`CRON_RUNS`]. More would outrun the rounds on a
+/// busy machine, so that the number of runs would depend on its speed.
+const SCHEDULES: usize = 7;
 const CRON_RUNS: &str = "cron-runs";
 
 pub(super) struct Churn<'a> {
