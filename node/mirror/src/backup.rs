@@ -53,8 +53,7 @@ impl Snapshot {
     pub fn mount(&self) -> io::Result<File> {
         let device = locked(&self.device).clone().ok_or(io::ErrorKind::NotFound)?;
         let point = mount_point(&self.client.store, self.id);
-        mounts::attach(&device, &point)?;
-        mounts::use_direct_io(&point);
+        mounts::attach(&device, &point, true)?;
         File::open(point.join("data"))
     }
 

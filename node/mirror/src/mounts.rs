@@ -86,14 +86,21 @@ pub(crate) fn format(image: &Path) -> io::Result<()> {
     run("mke2fs", &[&layout[..], &["-O", features, "-E", on_zeros]].concat(), &[image]).map(drop)
 }
 
-pub(crate) fn attach(file: &Path, point: &Path) -> io::Result<()> {
+/// Mounts a file through a loop device that ends with the file system.
+pub(crate) fn attach(file: &Path, point: &Path, is_direct: bool) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(point)?;
-    run(
-        "mount",
-        &["-t", "ext4", "-o", "loop,nodev,noinit_itable,errors=remount-ro"],
-        &[file, point],
-    )
-    .map(drop)
+    let name = run("losetup", &["--find", "--show"], &[file])?;
+    let device = PathBuf::from(String::from_utf8_lossy(&name).trim());
+    // The kernel detaches an open device only when its last user closes it.
+    let open = File::open(&device);
+    run("losetup", &["--detach"], &[&device])?;
+    let _open = open?;
+    // Once mounted, this could wait for held I/O, and lock all users of loop devices out meanwhile.
+    if is_direct && let Err(error) = run("losetup", &["--direct-io=on"], &[&device]) {
+        tracing::warn!(%error, "a replicated volume uses buffered I/O, which is slower");
+    }
+    let flags = ["-t", "ext4", "-o", "nodev,noinit_itable,errors=remount-ro"];
+    run("mount", &flags, &[&device, point]).map(drop)
 }
 
 /// Removing the mount point also detaches it from other mount namespaces.
@@ -165,20 +172,12 @@ pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
         if grows {
             run("resize2fs", &[], &[&device])?;
         }
-        attach(&device, &point)
+        attach(&device, &point, true)
     };
     let result = steps();
     // The loop device alone holds the export now, so the export ends with the file system.
     remove_devices(&client.store.directory(id));
-    result.map(|()| use_direct_io(&point))
-}
-
-pub(crate) fn use_direct_io(point: &Path) {
-    if let Err(error) =
-        loop_device(point).and_then(|device| run("losetup", &["--direct-io=on"], &[&device]))
-    {
-        tracing::warn!(%error, "a replicated volume uses buffered I/O, which is slower");
-    }
+    result
 }
 
 pub fn write_back(store: &Store, id: u64) -> io::Result<()> {

@@ -113,7 +113,7 @@ impl Store {
             directory.open(IMAGE).await?.allocate(size).await
         })?;
         mounts::format(&draft.directory.join(IMAGE))?;
-        mounts::attach(&draft.directory.join(IMAGE), &draft.root())?;
+        mounts::attach(&draft.directory.join(IMAGE), &draft.root(), false)?;
         fs::create_dir(draft.data())?;
         fs::set_permissions(draft.data(), fs::Permissions::from_mode(0o755))?;
         Ok(draft)

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -30,8 +31,13 @@ const WRITE_BYTES_MAX: u32 = 512 << 10;
 /// How many seconds the requests of an export that has ended may still take.
 const ABORT_AFTER: u32 = 3;
 
-/// Each request holds a reference of its own.
-struct Device<B>(Arc<B>);
+struct Device<B> {
+    /// Each request holds a reference of its own.
+    blocks: Arc<B>,
+    /// Handles count up from 1.
+    last_opened: AtomicU64,
+    last_written: AtomicU64,
+}
 
 /// The file of fusectl that fails all requests of a mount.
 fn abort_switch(path: &Path) -> io::Result<OwnedFd> {
@@ -82,7 +88,8 @@ pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
         Ok(switch) => drop(std::thread::spawn(move || abort_when_stuck(&watched, &switch))),
         Err(error) => tracing::warn!(%error, "a hung export cannot be aborted"),
     }
-    let session = Session::from_fd(Device(blocks), fuse.into(), SessionACL::All, config)?;
+    let device = Device { blocks, last_opened: 0.into(), last_written: 0.into() };
+    let session = Session::from_fd(device, fuse.into(), SessionACL::All, config)?;
     std::thread::spawn(move || {
         session.run().inspect_err(|error| tracing::debug!(%error, "an export has ended"))
     });
@@ -97,7 +104,7 @@ impl<B: Blocks> Filesystem for Device<B> {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let (size, time) = (self.0.size(), UNIX_EPOCH);
+        let (size, time) = (self.blocks.size(), UNIX_EPOCH);
         reply.attr(
             &Duration::ZERO,
             &FileAttr {
@@ -121,7 +128,8 @@ impl<B: Blocks> Filesystem for Device<B> {
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
+        let handle = self.last_opened.fetch_add(1, Ordering::SeqCst) + 1;
+        reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
@@ -135,8 +143,8 @@ impl<B: Blocks> Filesystem for Device<B> {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let length = self.0.size().saturating_sub(offset).min(size.into()) as usize;
-        match block_on(Arc::clone(&self.0).read(offset, length)) {
+        let length = self.blocks.size().saturating_sub(offset).min(size.into()) as usize;
+        match block_on(Arc::clone(&self.blocks).read(offset, length)) {
             Ok(bytes) => reply.data(&bytes),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -146,7 +154,7 @@ impl<B: Blocks> Filesystem for Device<B> {
         &self,
         _: &Request,
         _: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         bytes: &[u8],
         _: WriteFlags,
@@ -154,14 +162,20 @@ impl<B: Blocks> Filesystem for Device<B> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match block_on(Arc::clone(&self.0).write(offset, bytes)) {
+        self.last_written.fetch_max(handle.0, Ordering::SeqCst);
+        match block_on(Arc::clone(&self.blocks).write(offset, bytes)) {
             Ok(()) => reply.written(bytes.len().try_into().unwrap_or(0)),
             Err(_) => reply.error(Errno::EIO),
         }
     }
 
-    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        match block_on(Arc::clone(&self.0).flush()) {
+    fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
+        // The kernel syncs a new loop device's file under a lock that every `mount -o loop` needs.
+        // That must not wait for a quorum, and the device has written nothing yet.
+        if handle.0 > self.last_written.load(Ordering::SeqCst) {
+            return reply.ok();
+        }
+        match block_on(Arc::clone(&self.blocks).flush()) {
             Ok(()) => reply.ok(),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -172,7 +186,7 @@ impl<B: Blocks> Filesystem for Device<B> {
         &self,
         _: &Request,
         _: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
@@ -182,12 +196,64 @@ impl<B: Blocks> Filesystem for Device<B> {
         if mode.cast_unsigned() & zeroing.bits() == 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        match block_on(Arc::clone(&self.0).discard(offset, length)) {
+        self.last_written.fetch_max(handle.0, Ordering::SeqCst);
+        match block_on(Arc::clone(&self.blocks).discard(offset, length)) {
             Ok(()) => reply.ok(),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 reply.error(Errno::EOPNOTSUPP)
             }
             Err(_) => reply.error(Errno::EIO),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    /// Every flush fails, which shows that it was asked for.
+    struct Unflushable;
+
+    impl Blocks for Unflushable {
+        fn size(&self) -> u64 {
+            1 << 20
+        }
+
+        async fn read(&self, _: u64, length: usize) -> io::Result<Vec<u8>> {
+            Ok(vec![0; length])
+        }
+
+        async fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        async fn discard(&self, _: u64, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        async fn flush(&self) -> io::Result<()> {
+            Err(io::ErrorKind::TimedOut.into())
+        }
+    }
+
+    #[test]
+    fn only_a_handle_that_has_written_waits_for_a_flush() -> io::Result<()> {
+        if let Some(obstacle) = crate::mounts::obstacle() {
+            eprintln!("SKIPPED: no loop devices for us: {obstacle}");
+            return Ok(());
+        }
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join("device");
+        serve(Unflushable, &path)?;
+        let [first, second] = [(); 2].map(|()| File::options().write(true).open(&path));
+        rustix::mount::unmount(&path, rustix::mount::UnmountFlags::DETACH)?;
+        let (first, second) = (first?, second?);
+        first.write_all_at(b"row", 0)?;
+        assert!(first.sync_all().is_err() && second.sync_all().is_ok());
+        rustix::fs::fallocate(&second, FallocateFlags::ZERO_RANGE, 0, 4096)?;
+        assert!(first.sync_all().is_err() && second.sync_all().is_err());
+        Ok(())
     }
 }
