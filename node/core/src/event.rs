@@ -12,6 +12,9 @@ use gossip_core::slot::SlotId;
 use gossip_core::watch::Opinion;
 use serde::{Deserialize, Serialize};
 
+/// A node keeps this many recent events, and a few older ones of each kind.
+pub const EVENTS_KEPT: usize = 4096;
+
 /// Something that happened, as the node that tells it saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {

@@ -8,15 +8,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use starling_core::event::{Event, What};
+use starling_core::event::{EVENTS_KEPT, Event, What};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use self::file::EventFile;
 use crate::host::clock::wall_now;
-
-/// How many past events are kept for those who come later.
-const EVENTS_KEPT: usize = 4096;
 
 /// How far behind a follower of events may fall before it misses some.
 const EVENTS_BEHIND: usize = 4096;

@@ -16,7 +16,7 @@ use futures::stream;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::Query;
 use starling_agent::service::{Principal, Service};
-use starling_api::event::Event;
+use starling_api::event::{EVENTS_KEPT, Event};
 use starling_api::query::EventQuery;
 use starling_api::types::Complaint;
 use tokio::sync::broadcast::Receiver;
@@ -64,7 +64,9 @@ fn feed(
     stop: CancellationToken,
 ) -> Body {
     let since = query.since.unwrap_or(0);
-    let first = past.first().map_or(0, |event| event.number.saturating_sub(1));
+    let (older, recent) = past.split_at(past.len().saturating_sub(EVENTS_KEPT));
+    let listed = older.iter().filter(|event| event.number > since).count() as u64;
+    let first = recent.first().map_or(0, |event| event.number.saturating_sub(1 + listed));
     let gone = query.since.filter(|since| *since < first).map(|since| missed(first - since));
     let past = past.into_iter().filter(move |event| event.number > since);
     // Made as it is read: a follower that does not read costs its place in the feed, no more.
@@ -118,6 +120,20 @@ mod tests {
         (6..=9).for_each(move |number| _ = writer.send(event(number)));
         let read = axum::body::to_bytes(body, 4096).await.expect("ends");
         assert_eq!(read, [missed(2), line(&event(5)), missed(3), line(&event(9))].concat());
+    }
+
+    #[tokio::test]
+    async fn an_older_event_does_not_hide_the_gap_after_it() {
+        let what = || What::JobStopped { job: JobId::new([1; 16]) };
+        let past = [3].into_iter().chain((10..).take(EVENTS_KEPT)).map(|number| {
+            Arc::new(Event { number, at: Default::default(), what: what(), repeats: None })
+        });
+        let (_writer, live) = tokio::sync::broadcast::channel(1);
+        let query = EventQuery { follow: false, since: Some(2) };
+        let body =
+            feed((past.collect(), live), &query, KEEP_ALIVE_INTERVAL, CancellationToken::new());
+        let first = futures::StreamExt::next(&mut body.into_data_stream()).await;
+        assert_eq!(first.expect("has lines").expect("readable"), missed(6));
     }
 
     #[tokio::test]

@@ -100,6 +100,7 @@ mod tests {
     use gossip_core::moment::WallTime;
     use starling_core::event::What;
 
+    use super::super::history::OLDER_KEPT;
     use super::*;
 
     fn events(numbers: std::ops::RangeInclusive<u64>) -> Vec<Arc<Event>> {
@@ -120,7 +121,7 @@ mod tests {
         }
         assert_eq!(
             EventFile::open(data.path()).1.all(),
-            events(15_001 - EVENTS_KEPT as u64..=15_000)
+            events(15_001 - (EVENTS_KEPT + OLDER_KEPT) as u64..=15_000)
         );
         let stored = [FILE, OLDER_FILE].map(|name| read(&data.path().join(name)).len());
         assert!(stored.iter().all(|lines| *lines <= EVENTS_KEPT + 1000), "{stored:?}");
