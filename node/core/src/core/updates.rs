@@ -68,6 +68,10 @@ impl Core {
         if matches!(update, Update::Outcome(_)) {
             self.scheduler.retry_queued(now.moment);
         }
+        if matches!(&update, Update::Claim(claim) if self.is_new_pod(&log.node, claim)) {
+            // Another pod's affinity may wait for it.
+            self.scheduler.retry_queued(now.moment);
+        }
         let drain = || self.cluster.state().node(&log.node).and_then(|card| card.emptied);
         if matches!(&update, Update::Card(card) if card.emptied != drain()) {
             // A drain changes which of two replicas stays.
@@ -153,6 +157,12 @@ impl Core {
             }
             Touched::Object { .. } | Touched::Nothing => {}
         }
+    }
+
+    fn is_new_pod(&self, node: &NodeId, claim: &gossip_core::fact::Claim) -> bool {
+        let state = self.cluster.state();
+        state.spec(&claim.generation.spec).is_some_and(|spec| spec.pod().is_some())
+            && state.claims(&claim.slot).all(|(holder, _)| holder != node)
     }
 
     fn tell_update(&mut self, node: NodeId, update: &Update) {

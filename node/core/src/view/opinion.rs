@@ -8,7 +8,7 @@ use gossip_core::slot::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::View;
-use crate::policy::{eligibility, network, quota, sizing, volumes};
+use crate::policy::{affinity, eligibility, network, quota, sizing, volumes};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,11 +36,11 @@ impl View<'_> {
             self.cluster.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
         let decline = at_all.or_else(|| {
             spec.groups.iter().find_map(|group| {
+                let slot = |index| SlotId { job: *job, group: group.name.clone(), index };
                 let is_open = |index: u32| {
-                    let slot = SlotId { job: *job, group: group.name.clone(), index };
                     self.cluster
                         .state()
-                        .claims(&slot)
+                        .claims(&slot(index))
                         .all(|(node, claim)| self.cluster.is_claim_lost(node, claim))
                 };
                 let open = group.indices().filter(|index| is_open(*index));
@@ -58,6 +58,12 @@ impl View<'_> {
                 }
                 if let Some(apart) = network::apart(self, spec, group) {
                     return Some(apart);
+                }
+                let first = spec.pod().and_then(|_| group.indices().find(|index| is_open(*index)));
+                if let Some(reason) =
+                    first.and_then(|index| affinity::obstacle(self, &node, spec, &slot(index)))
+                {
+                    return Some(Decline::NotBidding { reason });
                 }
                 let over = quota::over_quota(self, job, spec, &group.name);
                 over.or_else(|| ledger.decline(&group.ask(), &group.gpus()))

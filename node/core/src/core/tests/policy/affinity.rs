@@ -1,6 +1,10 @@
 //! Copies that want something of their node beside room: pools, company, or none.
 
-use gossip_core::spec::GroupSpec;
+use gossip_core::container::{ContainerSpec, RootSpec};
+use gossip_core::pod::PodTask;
+use gossip_core::pod::affinity::{HOSTNAME, PodTerm, Relation};
+use gossip_core::pod::label_selector::LabelSelector;
+use gossip_core::spec::{GroupSpec, Program};
 
 use crate::core::tests::worker::rolling_update::{update, version, versions};
 use crate::core::tests::*;
@@ -113,4 +117,37 @@ fn nothing_makes_way_for_a_job_that_wants_to_be_near_it() {
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(urgent) });
     cluster.run(10_000);
     assert_eq!(cluster.tasks, before);
+}
+
+#[test]
+fn a_pod_that_has_waited_long_starts_right_after_the_pod_that_it_needs() {
+    let pod = |id, needs: &[PodTerm]| {
+        let container = ContainerSpec::new(RootSpec::Path("/".into()), vec!["true".into()]);
+        let mut pod = PodTask::default();
+        pod.affinity.pods = needs.to_vec();
+        let mut spec = JobSpec { name: format!("pod-{id}"), ..spec(100) };
+        spec.labels.insert("id".into(), format!("{id}"));
+        spec.groups[0].count = 1;
+        spec.groups[0].tasks[0].run = Program::Container(container.into());
+        spec.groups[0].tasks[0].pod = Some(pod.into());
+        Ask::Submit { job: JobId::new([id; 16]), spec: Box::new(spec) }
+    };
+    let near = PodTerm {
+        relation: Relation::Near,
+        topology: HOSTNAME.into(),
+        selector: LabelSelector {
+            match_labels: [("id".into(), "2".into())].into(),
+            ..LabelSelector::default()
+        },
+        namespaces: None,
+        weight: None,
+    };
+    let mut cluster = Cluster::new(&[1000]);
+    cluster.ask(0, pod(1, &[near]));
+    cluster.run(300_000);
+    let opinion = cluster.cores[0].opinion_on(cluster.clock().moment, &JobId::new([1; 16]));
+    assert!(!opinion.expect("known").would_bid && cluster.cores[0].allocations().is_empty());
+    cluster.ask(0, pod(2, &[]));
+    cluster.run(100);
+    assert_eq!(cluster.cores[0].allocations().len(), 2);
 }
