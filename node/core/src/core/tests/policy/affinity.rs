@@ -1,6 +1,6 @@
 //! Copies that want something of their node beside room: pools, company, or none.
 
-use gossip_core::container::{ContainerSpec, RootSpec};
+use gossip_core::container::{ContainerSpec, NetworkSpec, RootSpec};
 use gossip_core::pod::PodTask;
 use gossip_core::pod::affinity::{HOSTNAME, PodTerm, Relation};
 use gossip_core::pod::label_selector::LabelSelector;
@@ -122,7 +122,8 @@ fn nothing_makes_way_for_a_job_that_wants_to_be_near_it() {
 #[test]
 fn a_pod_that_has_waited_long_starts_right_after_the_pod_that_it_needs() {
     let pod = |id, needs: &[PodTerm]| {
-        let container = ContainerSpec::new(RootSpec::Path("/".into()), vec!["true".into()]);
+        let mut container = ContainerSpec::new(RootSpec::Path("/srv".into()), vec!["true".into()]);
+        container.network = NetworkSpec::None;
         let mut pod = PodTask::default();
         pod.affinity.pods = needs.to_vec();
         let mut spec = JobSpec { name: format!("pod-{id}"), ..spec(100) };
@@ -149,5 +150,6 @@ fn a_pod_that_has_waited_long_starts_right_after_the_pod_that_it_needs() {
     assert!(!opinion.expect("known").would_bid && cluster.cores[0].allocations().is_empty());
     cluster.ask(0, pod(2, &[]));
     cluster.run(100);
-    assert_eq!(cluster.cores[0].allocations().len(), 2);
+    let opinion = cluster.cores[0].opinion_on(cluster.clock().moment, &JobId::new([2; 16]));
+    assert_eq!(cluster.cores[0].allocations().len(), 2, "{opinion:?}");
 }
