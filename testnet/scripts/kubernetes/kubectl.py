@@ -139,6 +139,16 @@ class Kubectl:
 
         return wait_until(f"{count} pods of {app}", ready, TIMEOUT)
 
+    def delete_pod(self, name: str) -> None:
+        """Wait until the pod is gone. kubectl's own wait can mistake a quick successor for it."""
+        uid = self.read("pods", f"/{name}")["metadata"]["uid"]
+        self("delete", f"pod/{name}", "--wait=false")
+
+        def is_gone() -> bool:
+            return all(it["metadata"]["uid"] != uid for it in self.read("pods")["items"])
+
+        wait_until(f"the pod {name} to be deleted", is_gone, TIMEOUT)
+
     def output(self, name: str, script: str, container: Json | None = None, **spec: object) -> str:
         """Run a script in a pod to completion and return its log."""
         self.apply(pod(name, script, container, **spec))

@@ -58,7 +58,7 @@ def test_pod_keeps_its_copy_after_a_partition(target):
     eventually("one pod", lambda: (len(rows()), len(target.tasks())), (1, 1))
     written = first.sh("db-0", "echo healed >>/data/rows; cat /data/rows")
     for _ in range(2):
-        first("delete", "pod/db-0")
+        first.delete_pod("db-0")
         first.ready_pods("db", 1)
         assert first.sh("db-0", "cat /data/rows") == written
 

@@ -84,7 +84,7 @@ def test_ordered_pods(target):
 
     # A pod below the partition returns with its old template.
     before = kubectl.uids("pods")
-    kubectl("delete", "pod/db-0")
+    kubectl.delete_pod("db-0")
     expect_identities()
     assert [name for name, uid in kubectl.uids("pods").items() if uid != before[name]] == ["db-0"]
     assert versions() == "122"
@@ -140,6 +140,6 @@ def test_pods_reuse_pinned_images(target):
     kubectl.apply(workload("StatefulSet", pods))
     kubectl.ready_pods("db", 1)
     host.cli("image", "rm", "--force", tag)
-    kubectl("delete", "pod/db-0")
+    kubectl.delete_pod("db-0")
     kubectl("scale", "statefulset/db", "--replicas=2")
     kubectl.ready_pods("db", 2)

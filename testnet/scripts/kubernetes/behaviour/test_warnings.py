@@ -102,7 +102,7 @@ def test_ambiguous_manifests_run_as_in_the_first_release(target):
     kubectl.ready_pods("both", 1)
     script = "echo row >/kept/file; echo $key $one $(cat /files/etc/file) $(ls /files)"
     assert kubectl.sh("both-1", script) == "secret secret secret etc"
-    kubectl("delete", "pod/both-1")
+    kubectl.delete_pod("both-1")
     kubectl.ready_pods("both", 1)
     assert kubectl.sh("both-1", "cat /kept/file") == "row"
     assert kubectl.get("service/both")["spec"]["ports"][0]["nodePort"] >= 30000
