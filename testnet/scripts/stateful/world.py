@@ -140,7 +140,8 @@ class World:
 
     def check_disks(self) -> None:
         """Every record is on some disk, unless that disk was destroyed."""
-        if not self.all_powered:
+        # An isolated primary holds uncached reads of its volume until the partition heals.
+        if not self.all_powered or self.isolated:
             return
         absent = {record for volume in self.volumes for record in volume.records} - self.destroyed
         # One pass can miss a volume that is being moved.
@@ -247,6 +248,7 @@ class World:
         if self.isolated:
             self.log(f"the partition of {self.isolated.name} heals")
         self.partition.close()
+        self.isolated = None
         self._boot()
         self.require(lambda: wait_for_members(self.cluster.hosts))
         # A backup may be from the time of a drain.
@@ -263,7 +265,7 @@ class World:
         if self.restored:
             for workload in self.available(State.RUNNING, State.STOPPED):
                 self.require(workload.upload_again)
-        self.isolated = self.drained = self.restored = None
+        self.drained = self.restored = None
         self.synchronize()
         for workload in self.workloads:
             self.settle(workload)
