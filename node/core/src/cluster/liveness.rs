@@ -50,6 +50,8 @@ pub struct Liveness {
     /// Those of whom only the card has come.
     unheard: BTreeSet<NodeId>,
     lost: BTreeMap<NodeId, Moment>,
+    /// When each peer last returned from being lost.
+    returned: BTreeMap<NodeId, Moment>,
     stepped: Option<Moment>,
     /// When this node was back last from being away itself.
     back: Moment,
@@ -80,6 +82,7 @@ impl Liveness {
             excused: BTreeMap::new(),
             unheard: BTreeSet::new(),
             lost: BTreeMap::new(),
+            returned: BTreeMap::new(),
             stepped: None,
             back: Moment::default(),
         }
@@ -121,6 +124,7 @@ impl Liveness {
         self.heard.remove(node);
         self.excused.remove(node);
         self.lost.remove(node);
+        self.returned.remove(node);
         self.restarted.remove(node);
         self.flaps.forget(node);
         self.isolation.release(node);
@@ -162,7 +166,9 @@ impl Liveness {
         if self.excused.get_mut(&node).is_some_and(is_back) {
             self.excused.remove(&node);
         }
-        self.lost.remove(&node).map(|_since| Verdict::Back(node))
+        self.lost.remove(&node)?;
+        self.returned.insert(node, now);
+        Some(Verdict::Back(node))
     }
 
     /// Judges everybody; to be called at every step.
@@ -244,14 +250,16 @@ impl Liveness {
         self.heard.get(node).map(|heard| now.since(*heard))
     }
 
-    /// Whether a node was still heard well after another fell silent.
+    /// Whether a node was still heard well after another fell silent. When a partition heals, peers
+    /// return one by one, so the first counts only once the others have had time to follow.
     pub fn outlasted(&self, node: &NodeId, other: &NodeId) -> bool {
+        let is_steady = |at: Moment| self.returned.get(node).is_none_or(|t| at > *t + LOST_AFTER);
         *node == self.me
             || self
                 .heard
                 .get(node)
                 .zip(self.heard.get(other))
-                .is_some_and(|(late, early)| *late > *early + SILENT_AFTER)
+                .is_some_and(|(late, early)| *late > *early + SILENT_AFTER && is_steady(*late))
     }
 
     /// When somebody would be judged lost next.
@@ -295,6 +303,23 @@ mod tests {
         assert!(liveness.outlasted(&me, &first) && !liveness.outlasted(&second, &first));
         liveness.hear(second, Moment(2500));
         assert!(liveness.outlasted(&second, &first));
+    }
+
+    #[test]
+    fn the_first_peer_back_from_a_partition_does_not_outlast_the_second_at_once() {
+        let [me, first, second] = [0, 1, 2].map(|number| NodeId::new([number; 32]));
+        let mut liveness = Liveness::new(me, ByNode::default(), ClusterSettings::default());
+        liveness.hear(second, Moment(0));
+        for at in (0..20_000).step_by(1000) {
+            if at < 7000 {
+                liveness.hear(first, Moment(at));
+            }
+            step(&mut liveness, at);
+        }
+        assert_eq!(liveness.hear(first, Moment(20_000)), Some(Verdict::Back(first)));
+        assert!(!liveness.outlasted(&first, &second));
+        liveness.hear(first, Moment(26_000));
+        assert!(liveness.outlasted(&first, &second));
     }
 
     #[test]
