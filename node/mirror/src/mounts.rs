@@ -103,6 +103,20 @@ pub(crate) fn attach(file: &Path, point: &Path, is_direct: bool) -> io::Result<(
     run("mount", &flags, &[&device, point]).map(drop)
 }
 
+/// Detaches the loop devices of an agent that was killed in [`attach`]. Call it before mounting.
+pub fn release_loop_devices(store: &Store) {
+    let Ok(root) = store.root().canonicalize() else { return };
+    for device in fs::read_dir("/sys/block").into_iter().flatten().flatten() {
+        let read = |name| fs::read_to_string(device.path().join("loop").join(name)).ok();
+        let is_leaked = read("autoclear").is_some_and(|flag| flag.trim() == "0")
+            && read("backing_file").is_some_and(|file| Path::new(&file).starts_with(&root));
+        let path = Path::new("/dev").join(device.file_name());
+        if is_leaked && let Err(error) = run("losetup", &["--detach"], &[&path]) {
+            tracing::warn!(%error, "cannot release an unused loop device");
+        }
+    }
+}
+
 /// Removing the mount point also detaches it from other mount namespaces.
 pub(crate) fn detach(point: &Path) -> io::Result<()> {
     if or_absent(fs::remove_dir(point)).is_ok() {
@@ -216,4 +230,29 @@ pub fn grow_online(store: &Store, id: u64, size: u64) -> io::Result<()> {
     run("losetup", &[], &[&device])?;
     run("losetup", &["--set-capacity"], &[&device])?;
     run("resize2fs", &[], &[&device, format!("{}K", size >> 10).as_ref()]).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_leaked_loop_devices_are_released() -> io::Result<()> {
+        if let Some(obstacle) = obstacle() {
+            eprintln!("SKIPPED: no loop devices for us: {obstacle}");
+            return Ok(());
+        }
+        let directory = tempfile::tempdir()?;
+        let [own, other] = ["own", "other"].map(|name| Store::new(&directory.path().join(name)));
+        for store in [&own, &other] {
+            fs::create_dir_all(store.root())?;
+            File::create(store.root().join(IMAGE))?.set_len(1 << 20)?;
+            run("losetup", &["--find"], &[&store.root().join(IMAGE)])?;
+        }
+        release_loop_devices(&own);
+        let kept = run("losetup", &["--associated"], &[&other.root().join(IMAGE)]);
+        release_loop_devices(&other);
+        assert!(!kept?.is_empty());
+        await_release(&own.root().join(IMAGE))
+    }
 }

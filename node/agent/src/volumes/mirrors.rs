@@ -82,6 +82,7 @@ impl Mirrors {
             store: Store::new(agent.runtime.directory()),
             config: config(listen),
         });
+        client.iter().for_each(|client| mounts::release_loop_devices(&client.store));
         Self {
             client,
             status: watch::Sender::default(),
