@@ -90,16 +90,14 @@ impl Collector {
             .store
             .look(|core, _| (core.state().cluster_settings(), confirm::all_are_reachable(core)))
             .await?;
-        // An unreachable member can still start a removed job, whose spec may be gone here.
-        if !can_confirm && !is_short {
-            return Ok(());
-        }
+        // An unreachable member may have started a job with one, and no registry has it.
+        let collects_replaced = !settings.keep_replaced_images && (can_confirm || is_short);
         let needed = needed(manager).await?;
         self.used.clone_from(&needed);
         let collect = move |images: &Images| {
             let _held = hold(images, &needed);
             if is_due {
-                if !settings.keep_replaced_images {
+                if collects_replaced {
                     let age = if is_short { REPLACED_KEPT_MIN } else { UNUSED_FOR };
                     tell(images.collect_replaced(age));
                 }
