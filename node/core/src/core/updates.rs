@@ -64,12 +64,14 @@ impl Core {
         {
             self.outbox.push(Effect::Tell(What::JobStopped { job: *job }));
         }
-        // Its room is free before that is written, and adverts say so later.
-        if matches!(update, Update::Outcome(_)) {
-            self.scheduler.retry_queued(now.moment);
-        }
-        if matches!(&update, Update::Claim(claim) if self.is_new_pod(&log.node, claim)) {
+        let may_unblock = match &update {
+            // Its resources are free before that is written, and adverts say so later.
+            Update::Outcome(_) => true,
             // Another pod's affinity may wait for it.
+            Update::Claim(claim) => self.is_new_pod(&log.node, claim),
+            _ => false,
+        };
+        if may_unblock {
             self.scheduler.retry_queued(now.moment);
         }
         let drain = || self.cluster.state().node(&log.node).and_then(|card| card.emptied);
