@@ -311,7 +311,7 @@ pub(crate) fn learn(
         intents.map(|(job, intent)| (own, Update::Intent { job: *job, intent: intent.clone() })),
     );
     for (id, history) in knowledge.object_histories() {
-        past.push((own, Update::Object(id, ObjectUpdate::History(history))));
+        past.push((own, Update::Object(id, ObjectUpdate::History(history.clone()))));
     }
     let rejected = news.rejected.iter().map(|(log, number, reason)| (log, number, reason));
     let before = contents.rejected.iter().map(|((log, number), reason)| (log, number, reason));

@@ -8,6 +8,9 @@ use std::ops::{Deref, RangeBounds};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// From this length a set grows by doubling, because moving it for each batch fragments the heap.
+const LARGE: usize = 1024;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct CompactSet<T>(Vec<T>);
@@ -28,14 +31,23 @@ impl<T: Ord> CompactSet<T> {
         }
     }
 
-    pub fn extend(&mut self, values: impl IntoIterator<Item = T>) {
-        let new: Vec<_> = values.into_iter().filter(|value| !self.contains(value)).collect();
-        if !new.is_empty() {
+    pub fn extend(&mut self, values: impl IntoIterator<Item = T>)
+    where
+        T: Copy,
+    {
+        let mut new: Vec<_> = values.into_iter().filter(|value| !self.contains(value)).collect();
+        new.sort_unstable();
+        new.dedup();
+        // Merges in place from the end. A sort would allocate a second copy of a large set.
+        let mut end = self.0.len();
+        if end < LARGE {
             self.0.reserve_exact(new.len());
-            self.0.extend(new);
-            // The stable sort merges the sorted part in linear time.
-            self.0.sort();
-            self.0.dedup();
+        }
+        self.0.extend_from_slice(&new);
+        for (before, value) in new.into_iter().enumerate().rev() {
+            let at = self.0[..end].partition_point(|other| *other < value);
+            self.0.copy_within(at..end, at + before + 1);
+            (self.0[at + before], end) = (value, at);
         }
     }
 

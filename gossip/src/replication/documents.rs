@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use gossip_core::checkpoint::Jobs;
-use gossip_core::compact::CompactSet;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
@@ -58,7 +57,7 @@ pub(crate) enum Outcome {
 struct Chapters {
     kept: Vec<(u64, Resting)>,
     /// What they say together; `None` where there is one.
-    joined: Option<JobIntent>,
+    joined: Option<Box<JobIntent>>,
 }
 
 impl Chapters {
@@ -80,11 +79,11 @@ impl Chapters {
         self.kept.retain(|(number, _)| *number == 0 || Some(*number) >= oldest);
         let mut joined = JobIntent::default();
         self.kept.iter().for_each(|(_, resting)| joined.join(&resting.intent));
-        self.joined = Some(joined);
+        self.joined = Some(joined.into());
     }
 
     fn intent(&self) -> Option<&JobIntent> {
-        self.joined.as_ref().or_else(|| self.kept.first().map(|(_, only)| &only.intent))
+        self.joined.as_deref().or_else(|| self.kept.first().map(|(_, only)| &only.intent))
     }
 
     /// Whether all that a chapter says was replaced since.
@@ -99,8 +98,6 @@ pub(crate) struct Documents {
     jobs: BTreeMap<JobId, Chapters>,
     parked: BTreeMap<JobId, Vec<Offer>>,
     load: BTreeMap<NodeId, Load>,
-    /// Jobs that were removed a while ago: no change of theirs says anything any more.
-    buried: CompactSet<JobId>,
     /// Changes are only gathered, until all are there.
     gathers: bool,
 }
@@ -123,9 +120,8 @@ impl Documents {
         kept.map(|(_, resting)| resting.bytes.len()).sum()
     }
 
-    /// Drops these jobs' documents, and whatever still comes for them.
+    /// Drops these jobs' documents. The caller must neither offer nor edit them again.
     pub(crate) fn bury(&mut self, jobs: &[JobId]) {
-        self.buried.extend(jobs.iter().copied());
         for job in jobs {
             self.jobs.remove(job);
             for one in self.parked.remove(job).unwrap_or_default() {
@@ -134,30 +130,20 @@ impl Documents {
         }
     }
 
-    /// Drops these jobs' tombstones.
-    pub(crate) fn forget(&mut self, jobs: &[JobId]) {
-        self.buried.remove_all(jobs);
-    }
-
     /// All jobs that were removed, but for those that are buried.
     pub(crate) fn removed(&self) -> BTreeSet<JobId> {
         self.intents().filter(|(_, intent)| intent.removed).map(|(job, _)| *job).collect()
     }
 
-    /// All that is known of jobs, for a checkpoint: gone are those that are buried, and of
-    /// those that were removed the ones that `are_old`.
-    pub(crate) fn fates(&self, are_old: &BTreeSet<JobId>) -> Jobs {
+    /// All that is known of jobs, for a checkpoint: gone are the removed ones that `are_old`.
+    pub(crate) fn fates(&self, are_old: &BTreeSet<JobId>) -> Jobs<'_> {
         let is_gone = |job: &JobId, intent: &JobIntent| intent.removed && are_old.contains(job);
         let (gone, left): (Vec<_>, Vec<_>) =
             self.intents().partition(|(job, intent)| is_gone(job, intent));
         let generations = left.iter().flat_map(|(_, intent)| &intent.generations);
         let chapters = left.iter().map(|(job, intent)| (**job, intent.oldest_chapter()));
         Jobs {
-            removed: gone
-                .into_iter()
-                .map(|(job, _)| *job)
-                .chain(self.buried.iter().copied())
-                .collect(),
+            removed: gone.into_iter().map(|(job, _)| *job).collect(),
             specs: generations.map(|generation| generation.spec).collect(),
             chapters: chapters.filter(|(_, oldest)| *oldest > 0).collect(),
             objects: BTreeMap::new(),
@@ -197,8 +183,7 @@ impl Documents {
         tried: Option<&Resting>,
     ) -> Result<Option<(Vec<u8>, Resting)>, String> {
         let chapters = self.jobs.get(&chapter.job);
-        let is_past = chapters.is_some_and(|it| it.is_past(chapter.number));
-        if self.buried.contains(&chapter.job) || is_past {
+        if chapters.is_some_and(|it| it.is_past(chapter.number)) {
             return Ok(None);
         }
         if tried.is_none()
@@ -274,9 +259,6 @@ impl Documents {
     /// Takes a change through the quarantine, and whatever waited for it.
     pub(crate) fn offer(&mut self, job: JobId, offer: Offer) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
-        if self.buried.contains(&job) {
-            return outcomes;
-        }
         if self.gathers {
             self.park(job, offer);
             return outcomes;

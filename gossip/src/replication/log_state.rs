@@ -354,6 +354,7 @@ impl Knowledge {
                 }
                 news.updates.push((log, update));
             }
+            Meaning::Change(chapter, ..) if self.is_buried(&chapter.job) => {}
             Meaning::Change(chapter, writer, _, change) => {
                 let offer = Offer { log, number, writer, chapter: chapter.number, change };
                 let outcomes = self.documents.offer(chapter.job, offer);

@@ -31,15 +31,15 @@ pub const TOMBSTONES_KEPT: usize = 50_000;
 
 /// What the writer knows of jobs, whoever wrote of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Jobs {
-    /// Those that are gone for good.
+pub struct Jobs<'a> {
+    /// Those that are gone for good, and not buried yet.
     pub removed: BTreeSet<JobId>,
     /// The specs that all others name.
     pub specs: BTreeSet<ContentHash>,
     /// Of jobs that were changed often the least chapter that counts, beside the first.
     pub chapters: BTreeMap<JobId, u64>,
     /// The history of each object.
-    pub objects: BTreeMap<ObjectId, JobIntent>,
+    pub objects: BTreeMap<ObjectId, &'a JobIntent>,
 }
 
 /// What a record of an object belongs to.
@@ -174,10 +174,11 @@ impl Gathering {
         mut self,
         first: u64,
         covers: Coverage,
-        jobs: &Jobs,
+        jobs: &Jobs<'_>,
+        is_buried: impl Fn(&JobId) -> bool,
     ) -> Result<Vec<Vec<u8>>, CodecError> {
         let Some(card) = self.card else { return Ok(Vec::new()) };
-        let is_left = |job: &JobId| !jobs.removed.contains(job);
+        let is_left = |job: &JobId| !jobs.removed.contains(job) && !is_buried(job);
         let claimed = self.claims.values().map(|claim| claim.generation.spec);
         let named: BTreeSet<_> = claimed.chain(jobs.specs.iter().copied()).collect();
         // Whoever wrote of a job says that it is gone: any of them may be gone itself one day.

@@ -127,6 +127,11 @@ impl Knowledge {
         self.floors.is_named(job)
     }
 
+    /// Whether a job was removed a while ago, so that changes of it have no effect.
+    pub(crate) fn is_buried(&self, job: &JobId) -> bool {
+        self.floors.is_buried(job)
+    }
+
     fn bury_anew(&mut self, log: LogId, mut jobs: Vec<JobId>, news: &mut News) {
         jobs.retain(|job| !self.floors.has_tombstone(job) && self.floors.unsaid.insert(*job));
         self.bury(log, jobs, news);
@@ -141,6 +146,7 @@ impl Knowledge {
         }
         let mut jobs: Vec<_> = removed.difference(&self.claims.jobs()).copied().collect();
         jobs.retain(|job| self.documents.intent(job).is_some_and(|intent| intent.removed));
+        self.floors.unloaded.extend(&jobs);
         self.bury(log, jobs, news);
     }
 
@@ -200,7 +206,6 @@ impl Knowledge {
         }
         let gone = self.floors.forget((log, first), begun.tombstones, &dropped);
         if !gone.is_empty() {
-            self.documents.forget(&gone);
             news.updates.push((log, Update::Forgotten(gone)));
         }
         Ok(())

@@ -53,6 +53,8 @@ pub(super) struct Floors {
     logs: BTreeMap<LogId, Log>,
     /// Jobs that are buried here, of which no log says so.
     pub(super) unsaid: BTreeSet<JobId>,
+    /// Removed jobs that were dropped from memory, until some log has their tombstones.
+    pub(super) unloaded: BTreeSet<JobId>,
 }
 
 impl Floors {
@@ -74,6 +76,10 @@ impl Floors {
         self.logs.values().any(|log| log.tombstones.contains(job))
     }
 
+    pub(super) fn is_buried(&self, job: &JobId) -> bool {
+        self.unloaded.contains(job) || self.unsaid.contains(job) || self.has_tombstone(job)
+    }
+
     /// Whether whoever made that change of a job has left it behind since.
     pub(super) fn is_below(&self, job: &JobId, origin: Origin) -> bool {
         self.logs.iter().any(|(id, log)| log.floor.leaves_out(id, job, origin))
@@ -82,7 +88,10 @@ impl Floors {
     /// A log has these tombstones.
     pub(super) fn buried(&mut self, log: LogId, jobs: &[JobId]) {
         self.logs.entry(log).or_default().tombstones.extend(jobs.iter().copied());
-        jobs.iter().for_each(|job| _ = self.unsaid.remove(job));
+        for job in jobs {
+            self.unsaid.remove(job);
+            self.unloaded.remove(job);
+        }
     }
 
     /// A whole checkpoint of `own` was read; the jobs that it leaves out.

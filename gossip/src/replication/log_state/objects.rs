@@ -11,8 +11,8 @@ use crate::replication::documents::{Offer, Outcome};
 
 impl Knowledge {
     /// What the documents of each object contain.
-    pub(crate) fn object_histories(&self) -> impl Iterator<Item = (ObjectId, JobIntent)> {
-        self.objects.intents().map(|(id, history)| (ObjectId(*id), history.clone()))
+    pub(crate) fn object_histories(&self) -> impl Iterator<Item = (ObjectId, &JobIntent)> {
+        self.objects.intents().map(|(id, history)| (ObjectId(*id), history))
     }
 
     /// For each log, the first change of a job or object that waits for its dependencies.

@@ -148,7 +148,8 @@ impl Scribe {
         }
         let mut jobs = self.knowledge.documents().fates(&self.removed);
         jobs.objects.extend(self.knowledge.object_histories());
-        let records = gathering.finish(self.next(), covers, &jobs)?;
+        let records =
+            gathering.finish(self.next(), covers, &jobs, |job| self.knowledge.is_buried(job))?;
         for records in batches(records, BATCH_BYTES) {
             let batch = Batch::sign(key, cluster, *current, self.next(), records);
             self.knowledge.learn(&batch, |_| false, &mut round.news);

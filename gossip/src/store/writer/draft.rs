@@ -97,6 +97,7 @@ impl Draft {
                 let bytes = encode(&Record::ObjectChange(change.clone()))?;
                 (bytes, Step::Fact(number, Box::new(Meaning::ObjectChange(change))))
             }
+            Entry::Edit { job, .. } if knowledge.is_buried(&job) => return Ok(()),
             Entry::Edit { job, edit } => {
                 let documents = knowledge.documents();
                 let chapter = Chapter { job, number: edit.chapter() };
