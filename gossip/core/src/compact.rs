@@ -8,9 +8,6 @@ use std::ops::{Deref, RangeBounds};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// From this length a set grows by doubling, because moving it for each batch fragments the heap.
-const LARGE: usize = 1024;
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct CompactSet<T>(Vec<T>);
@@ -40,9 +37,7 @@ impl<T: Ord> CompactSet<T> {
         new.dedup();
         // Merges in place from the end. A sort would allocate a second copy of a large set.
         let mut end = self.0.len();
-        if end < LARGE {
-            self.0.reserve_exact(new.len());
-        }
+        self.0.reserve_exact(new.len());
         self.0.extend_from_slice(&new);
         for (before, value) in new.into_iter().enumerate().rev() {
             let at = self.0[..end].partition_point(|other| *other < value);
