@@ -308,7 +308,9 @@ pub(crate) fn learn(
     let own = LogId { node, start, nonce: 0 };
     let intents = knowledge.documents().intents();
     past.extend(
-        intents.map(|(job, intent)| (own, Update::Intent { job: *job, intent: intent.clone() })),
+        intents.map(|(job, intent)| {
+            (own, Update::Intent { job: *job, intent: intent.as_ref().clone() })
+        }),
     );
     for (id, history) in knowledge.object_histories() {
         past.push((own, Update::Object(id, ObjectUpdate::History(history.clone()))));

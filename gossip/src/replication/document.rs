@@ -20,7 +20,7 @@
 pub(crate) mod first;
 
 use std::num::NonZeroU64;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use automerge::legacy::{Key, ObjectId, Op, OpId, OpType, SortedVec};
 use automerge::transaction::{CommitOptions, Transactable as _};
@@ -86,7 +86,8 @@ pub(crate) struct Resting {
     operations: u64,
     written: Vec<Writer>,
     pub(crate) heads: Vec<ChangeHash>,
-    pub(crate) intent: JobIntent,
+    /// Shared with the state, because that of an object stays after its deletion.
+    pub(crate) intent: Arc<JobIntent>,
 }
 
 /// What one log wrote into a document.
@@ -112,6 +113,10 @@ impl Share {
 }
 
 impl Resting {
+    pub(crate) fn intent_mut(&mut self) -> &mut JobIntent {
+        Arc::make_mut(&mut self.intent)
+    }
+
     pub(crate) fn open(&self) -> Result<Automerge, DocumentError> {
         Ok(Automerge::load(&self.bytes)?)
     }
@@ -132,7 +137,7 @@ impl Resting {
     ) -> Result<Self, DocumentError> {
         let since = self.since.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
         let (operations, written) = (self.operations, self.written.clone());
-        let (heads, intent) = (heads(document), read(document)?);
+        let (heads, intent) = (heads(document), read(document)?.into());
         let after = Self { bytes, since, operations, written, heads, intent };
         if since <= SINCE_MAX {
             return Ok(after);
@@ -174,13 +179,13 @@ impl Resting {
     ) -> Result<Self, DocumentError> {
         let bytes = self.followed_by(std::iter::once(change.raw_bytes()));
         let mut after = if self.since < SINCE_MAX {
-            let mut intent = self.intent.clone();
-            intent.apply(edit);
+            let mut intent = Arc::clone(&self.intent);
+            Arc::make_mut(&mut intent).apply(edit);
             let (heads, written) = (vec![change.hash()], self.written.clone());
             Self { bytes, since: self.since + 1, heads, intent, written, ..*self }
         } else {
             let mut after = self.grown(&Automerge::load(&bytes)?, bytes, 1)?;
-            after.intent.authors.clone_from(&self.intent.authors);
+            after.intent_mut().authors.clone_from(&self.intent.authors);
             after
         };
         after.count(log, change);
@@ -235,7 +240,7 @@ pub(crate) fn genesis(chapter: &Chapter) -> Result<Resting, DocumentError> {
         return Err(DocumentError::Schema("genesis".to_owned()));
     };
     bytes[at..at + ACTOR_BYTES].copy_from_slice(genesis_actor(chapter).to_bytes());
-    let (heads, intent) = (vec![seal(&mut bytes)], JobIntent::default());
+    let (heads, intent) = (vec![seal(&mut bytes)], Arc::default());
     let operations = CONTAINERS.len() as u64;
     Ok(Resting { bytes, since: 0, operations, written: Vec::new(), heads, intent })
 }

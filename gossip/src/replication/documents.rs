@@ -6,6 +6,7 @@
 //! parked is bounded; beyond that its logs are not taken until some of it fits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::thread;
 
 use gossip_core::checkpoint::Jobs;
@@ -57,7 +58,7 @@ pub(crate) enum Outcome {
 struct Chapters {
     kept: Vec<(u64, Resting)>,
     /// What they say together; `None` where there is one.
-    joined: Option<Box<JobIntent>>,
+    joined: Option<Arc<JobIntent>>,
 }
 
 impl Chapters {
@@ -82,8 +83,8 @@ impl Chapters {
         self.joined = Some(joined.into());
     }
 
-    fn intent(&self) -> Option<&JobIntent> {
-        self.joined.as_deref().or_else(|| self.kept.first().map(|(_, only)| &only.intent))
+    fn intent(&self) -> Option<&Arc<JobIntent>> {
+        self.joined.as_ref().or_else(|| self.kept.first().map(|(_, only)| &only.intent))
     }
 
     /// Whether all that a chapter says was replaced since.
@@ -104,12 +105,12 @@ pub(crate) struct Documents {
 
 impl Documents {
     /// What is wanted of every job.
-    pub(crate) fn intents(&self) -> impl Iterator<Item = (&JobId, &JobIntent)> {
+    pub(crate) fn intents(&self) -> impl Iterator<Item = (&JobId, &Arc<JobIntent>)> {
         self.jobs.iter().filter_map(|(job, chapters)| Some((job, chapters.intent()?)))
     }
 
     /// What is wanted of one job.
-    pub(crate) fn intent(&self, job: &JobId) -> Option<&JobIntent> {
+    pub(crate) fn intent(&self, job: &JobId) -> Option<&Arc<JobIntent>> {
         self.jobs.get(job)?.intent()
     }
 
@@ -206,7 +207,7 @@ impl Documents {
         let mut after = resting.edited(log, &change, edit).map_err(text)?;
         quarantine::check_share(&after, &log.node, &change)?;
         if let Edit::Submit { generation, .. } = edit {
-            after.intent.took(*generation, log.node);
+            after.intent_mut().took(*generation, log.node);
         }
         Ok(Some((change.raw_bytes().to_vec(), after)))
     }

@@ -436,7 +436,7 @@ impl Knowledge {
         }
         // However many changes fitted: the intent is told once, and whole.
         if let (Some(log), Some(intent)) = (by, self.documents.intent(&job)) {
-            news.updates.push((log, Update::Intent { job, intent: intent.clone() }));
+            news.updates.push((log, Update::Intent { job, intent: intent.as_ref().clone() }));
         }
         result
     }

@@ -95,7 +95,7 @@ fn attempt_all(chapter: &Chapter, changes: &[(LogId, &[u8])]) -> Option<Resting>
         after.count(log, change);
         check_share(&after, &log.node, change).ok()?;
     }
-    asked_for.into_iter().for_each(|(generation, node)| after.intent.took(generation, node));
+    asked_for.into_iter().for_each(|(generation, node)| after.intent_mut().took(generation, node));
     Some(after)
 }
 
@@ -156,8 +156,8 @@ fn attempt(
     let mut after = resting.grown(&scratch, kept, 1).map_err(|error| error.to_string())?;
     after.count(log, &change);
     check_share(&after, &log.node, &change)?;
-    after.intent.authors.clone_from(&resting.intent.authors);
-    asked_for.into_iter().for_each(|generation| after.intent.took(generation, log.node));
+    after.intent_mut().authors.clone_from(&resting.intent.authors);
+    asked_for.into_iter().for_each(|generation| after.intent_mut().took(generation, log.node));
     Ok(Verdict::Accepted(after))
 }
 

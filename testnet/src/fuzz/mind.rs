@@ -145,7 +145,10 @@ impl Mind {
             Item::EditObject(object, edit) => {
                 let history = self.intents.entry(object.0).or_default();
                 history.apply(&edit);
-                Update::Object(object, gossip_core::object::ObjectUpdate::History(history.clone()))
+                Update::Object(
+                    object,
+                    gossip_core::object::ObjectUpdate::History(history.clone().into()),
+                )
             }
             Item::Fact(update) => update,
             Item::Edit { job, edit } => {

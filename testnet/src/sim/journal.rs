@@ -35,7 +35,9 @@ impl Item {
     /// What a core is told of the document that this edit changed.
     fn merged(&self, job: JobId, intent: JobIntent) -> Update {
         match self {
-            Item::EditObject(object, _) => Update::Object(*object, ObjectUpdate::History(intent)),
+            Item::EditObject(object, _) => {
+                Update::Object(*object, ObjectUpdate::History(intent.into()))
+            }
             Item::Fact(_) | Item::Edit { .. } => Update::Intent { job, intent },
         }
     }

@@ -270,7 +270,7 @@ pub(super) fn stored_object(
     let body = Body { object, counter: 1, at: Default::default(), data };
     let (version, _) = body.encode().ok()?;
     let history = JobIntent { generations: [version].into(), ..Default::default() };
-    let parts = [ObjectUpdate::Body(version, body.into()), ObjectUpdate::History(history)];
+    let parts = [ObjectUpdate::Body(version, body.into()), ObjectUpdate::History(history.into())];
     Some(parts.map(|part| (LogId { node, start: 0, nonce: 0 }, Update::Object(id, part))))
 }
 

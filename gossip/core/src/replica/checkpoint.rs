@@ -12,6 +12,7 @@
 //! Must never: leave out what it does not understand. A later version wrote that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::codec::CodecError;
 use crate::id::{ContentHash, JobId};
@@ -39,7 +40,7 @@ pub struct Jobs<'a> {
     /// Of jobs that were changed often the least chapter that counts, beside the first.
     pub chapters: BTreeMap<JobId, u64>,
     /// The history of each object.
-    pub objects: BTreeMap<ObjectId, &'a JobIntent>,
+    pub objects: BTreeMap<ObjectId, &'a Arc<JobIntent>>,
 }
 
 /// What a record of an object belongs to.

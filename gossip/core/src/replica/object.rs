@@ -233,7 +233,7 @@ pub enum ObjectUpdate {
     Body(Generation, Arc<Body>),
     Keys(ObjectKeys),
     /// All that its documents contain now.
-    History(JobIntent),
+    History(Arc<JobIntent>),
 }
 
 /// Whether a later version has replaced `version`.
@@ -245,7 +245,7 @@ pub(crate) fn is_superseded(history: &JobIntent, version: &Generation) -> bool {
 /// The merged state of one object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object {
-    history: JobIntent,
+    history: Arc<JobIntent>,
     bodies: CompactMap<Generation, Arc<Body>>,
     keys: CompactMap<Generation, Keyring>,
 }

@@ -103,8 +103,8 @@ pub(crate) fn write(chapter: &Chapter, log: &LogId, edit: &Edit) -> Option<(Vec<
     after.bytes = after.followed_by(std::iter::once(change.as_slice()));
     (after.since, after.operations) = (1, after.operations + OPERATIONS as u64);
     (after.heads, after.written) = (vec![hash], vec![Writer { log: *log, last: (1, hash), share }]);
-    after.intent.apply(edit);
-    after.intent.took(*generation, log.node);
+    after.intent_mut().apply(edit);
+    after.intent_mut().took(*generation, log.node);
     Some((change, after))
 }
 

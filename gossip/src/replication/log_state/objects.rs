@@ -1,5 +1,7 @@
 //! The documents of objects. Every change passes the quarantine, including this node's own.
 
+use std::sync::Arc;
+
 use gossip_core::fact::Update;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
@@ -11,7 +13,7 @@ use crate::replication::documents::{Offer, Outcome};
 
 impl Knowledge {
     /// What the documents of each object contain.
-    pub(crate) fn object_histories(&self) -> impl Iterator<Item = (ObjectId, &JobIntent)> {
+    pub(crate) fn object_histories(&self) -> impl Iterator<Item = (ObjectId, &Arc<JobIntent>)> {
         self.objects.intents().map(|(id, history)| (ObjectId(*id), history))
     }
 

@@ -175,7 +175,10 @@ fn an_append_is_whole_or_nothing_and_a_log_opens_first_and_once() {
     let mut reader = Knowledge::new(bench.author.cluster);
     let mut news = News::default();
     reader.learn(batch, |_| false, &mut news);
-    assert_eq!((news.rejected.len(), reader.documents().intent(&job)), (0, Some(intent)));
+    assert_eq!(
+        (news.rejected.len(), reader.documents().intent(&job).map(AsRef::as_ref)),
+        (0, Some(intent))
+    );
     bench.orders.blocking_send(Order::Stop).expect("runs");
     bench.thread.join().expect("ends");
 }
