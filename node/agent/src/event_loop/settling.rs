@@ -1,4 +1,4 @@
-//! Returns freed heap memory to the kernel every few minutes, at a quiet moment if there is one.
+//! Returns freed heap memory to the kernel soon after the work that used it.
 
 use std::time::Duration;
 
@@ -6,27 +6,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::agent::Agent;
 
-/// Nothing changed for so long: it has caught up.
-const QUIET: Duration = Duration::from_secs(8);
+/// From a change of the state until the trim, so that a busy agent trims at most this often.
+const AFTER_CHANGE: Duration = Duration::from_secs(5);
 
-/// The longest wait for a quiet moment. A busy cluster has none.
-const SETTLED_BY: Duration = Duration::from_secs(30);
-
-/// Between two times.
-const AGAIN_AFTER: Duration = Duration::from_secs(120);
+/// Reads and image transfers use memory without changing the state.
+const WITHOUT_CHANGE: Duration = Duration::from_secs(120);
 
 pub(crate) async fn settle(agent: Agent) {
     let settle = async {
+        let mut changes = agent.store.changes();
         loop {
-            let _never_quiet = timeout(SETTLED_BY, quiet(&agent)).await;
+            sleep(AFTER_CHANGE).await;
             runtime::trim_heaps();
-            sleep(AGAIN_AFTER).await;
+            let _unchanged = timeout(WITHOUT_CHANGE, changes.changed()).await;
         }
     };
     agent.stop.run_until_cancelled(settle).await;
-}
-
-async fn quiet(agent: &Agent) {
-    let mut changes = agent.store.changes();
-    while let Ok(Ok(())) = timeout(QUIET, changes.changed()).await {}
 }

@@ -38,6 +38,17 @@ const EXIT_TIME_MAX: Duration = Duration::from_secs(2);
 const LOG_TAIL_BYTES: u64 = 2048;
 const LOG_TAIL_LINES: usize = 3;
 
+/// Limits glibc's per-thread cache to small blocks. Cached blocks cannot be returned to the kernel,
+/// and by default they pin pages all over the heap. glibc reads this only when a program starts.
+pub(super) const ALLOCATOR_TUNING: (&str, &str) = ("GLIBC_TUNABLES", "glibc.malloc.tcache_max=128");
+
+/// The command of an agent. It keeps an administrator's own tuning.
+pub(super) fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.envs(std::env::var_os(ALLOCATOR_TUNING.0).is_none().then_some(ALLOCATOR_TUNING));
+    command
+}
+
 /// Starts a daemon with these options and waits until it is ready.
 pub(crate) fn start(options: &Options, places: &Places) -> Result<(), Complaint> {
     let failed = |what: &str, error: io::Error| {
@@ -53,7 +64,7 @@ pub(crate) fn start(options: &Options, places: &Places) -> Result<(), Complaint>
     })?;
     let program =
         std::env::current_exe().map_err(|error| failed("cannot locate its executable", error))?;
-    let mut child = Command::new(program)
+    let mut child = command(&program)
         .args(arguments(options))
         .current_dir("/")
         .stdin(Stdio::piped())

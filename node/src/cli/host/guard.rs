@@ -65,7 +65,7 @@ impl Invocation {
     }
 
     fn agent(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
+        let mut command = daemon::command(program);
         command
             .args(if self.is_daemon {
                 &["agent-start", "--purpose=resume"][..]

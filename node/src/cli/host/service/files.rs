@@ -155,6 +155,8 @@ mod tests {
         files.install(Path::new("/opt/50% off/starling")).expect("installed");
         let unit = fs::read_to_string(&files.local).expect("written");
         assert!(unit.contains("\nExecStart=\"/opt/50%% off/starling\" agent\n"), "{unit}");
+        let (name, value) = crate::cli::host::daemon::ALLOCATOR_TUNING;
+        assert!(unit.contains(&format!("\nEnvironment={name}={value}\n")), "{unit}");
         fs::write(&files.packaged, TEMPLATE).expect("written");
         assert_eq!(files.origin(), Origin::Generated);
         files.install(Path::new(PACKAGED_PROGRAM)).expect("installed");
