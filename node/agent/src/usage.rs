@@ -36,7 +36,7 @@ pub(crate) enum Item {
     Image(ContentHash),
     /// Whichever image has this name.
     ImageName(String),
-    /// A secret or config, or an earlier value of one.
+    /// A secret, config or network, or an earlier value of one.
     Object(ObjectName),
 }
 

@@ -156,6 +156,28 @@ def test_use_wins_over_removal_across_a_partition(cluster):
         expect_file(cluster, volume, {})
 
 
+def test_network_in_use_returns_with_its_settings_after_a_partition(cluster):
+    n1, _, n3 = cluster.hosts
+    for name in ("spare", "private"):
+        n1.cli("network", "create", "--internal", "--label", "team=db", name)
+    start_service(cluster, "paused", "--network", "spare")
+    n1.cli("stop", "paused")
+    expect_everywhere(cluster, "private", "network", "ls")
+
+    with isolated(cluster, n3):
+        n1.cli("network", "rm", "spare", "private")
+        start_service(cluster, "db", "--network", "private", "--ack", "local", through=n3)
+
+    def networks(host):
+        created = (it for it in host.items("network", "ls") if it["name"] != "default")
+        return {it["name"]: (it["internal"], it["labels"], it["jobs"]) for it in created}
+
+    for host in cluster.hosts:
+        expected = {"private": (True, {"team": "db"}, ["db"])}
+        eventually("the network to return", lambda host=host: networks(host), expected)
+    n1.cli("restart", "db")
+
+
 def test_force_deletes_data_without_an_unreachable_node(cluster):
     n1, _, n3 = cluster.hosts
     run_batch(cluster, record("rows"), *MOUNT, *on(n1))

@@ -74,7 +74,8 @@ impl Retained {
     /// Reverses [`Self::object`].
     pub fn original(retained: &ObjectName) -> Option<(Kind, ObjectName)> {
         let (kind, name) = retained.name.split_once('@')?.0.split_once('/')?;
-        let kind = [Kind::Secret, Kind::Config].into_iter().find(|known| known.as_str() == kind)?;
+        let kinds = [Kind::Secret, Kind::Config, Kind::Network];
+        let kind = kinds.into_iter().find(|known| known.as_str() == kind)?;
         (retained.kind == Kind::Retained.as_str())
             .then(|| (kind, ObjectName::new(kind, &retained.namespace, name)))
     }

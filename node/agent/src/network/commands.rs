@@ -21,8 +21,9 @@ use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::host::clock::wall_now;
 use crate::objects::references::{not_found, permitted_name};
-use crate::objects::values;
+use crate::objects::{retention, values};
 use crate::store::Reader;
+use crate::usage::Usage;
 
 /// Values of `--network` that are no networks.
 const MODES: [&str; 4] = [DEFAULT_NETWORK, "bridge", "host", "none"];
@@ -130,6 +131,10 @@ impl NetworkManager {
                 )),
             }
         };
+        let check = remove.clone();
+        self.agent.store.look(move |core, _| check(core)).await??;
+        // The check has ruled out the users that this node knows.
+        retention::before_removal(&self.agent, &Usage::default(), Kind::Network, &name).await?;
         let accepted = values::update(&self.agent, principal, name, ack, remove).await?;
         self.agent.audit(principal, "remove_network", &accepted.name);
         Ok(accepted)

@@ -1,4 +1,4 @@
-//! Keeps earlier values of secrets and configs for as long as something can run with them.
+//! Keeps earlier values of secrets, configs and networks for as long as something can run with them.
 //!
 //! A value is copied to an object of its own before it is replaced or removed. Old replicas and
 //! rollbacks read that copy. A removal that turns out to have met a concurrent use is undone from it.
@@ -120,7 +120,9 @@ fn review(reader: Reader<'_>) -> Review {
         let item = Item::Object(needed.clone());
         let is_forced =
             is_removed && state.version_of(&Retained::Removed.object(&original)).is_none();
-        if is_removal && is_removed && usage.users_but(&item, Ignoring::Rollbacks).count() > 0 {
+        // As in Docker, a stopped container does not keep its network.
+        let ignoring = if kind == Kind::Network { Ignoring::Inactive } else { Ignoring::Rollbacks };
+        if is_removal && is_removed && usage.users_but(&item, ignoring).count() > 0 {
             review.restore.push((kind, original));
         } else if is_forced || !usage.is_used(&item) {
             review.unused.push((body.object.clone(), item));
