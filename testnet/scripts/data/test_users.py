@@ -158,18 +158,19 @@ def test_use_wins_over_removal_across_a_partition(cluster):
 
 def test_network_in_use_returns_with_its_settings_after_a_partition(cluster):
     n1, _, n3 = cluster.hosts
-    for name in ("spare", "private"):
+    names = ("spare", "private")
+    for name in names:
         n1.cli("network", "create", "--internal", "--label", "team=db", name)
     start_service(cluster, "paused", "--network", "spare")
     n1.cli("stop", "paused")
     expect_everywhere(cluster, "private", "network", "ls")
 
     with isolated(cluster, n3):
-        n1.cli("network", "rm", "spare", "private")
+        n1.cli("network", "rm", *names)
         start_service(cluster, "db", "--network", "private", "--ack", "local", through=n3)
 
     def networks(host):
-        created = (it for it in host.items("network", "ls") if it["name"] != "default")
+        created = (it for it in host.items("network", "ls") if it["name"] in names)
         return {it["name"]: (it["internal"], it["labels"], it["jobs"]) for it in created}
 
     for host in cluster.hosts:
