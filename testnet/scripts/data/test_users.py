@@ -177,6 +177,7 @@ def test_network_in_use_returns_with_its_settings_after_a_partition(cluster):
         expected = {"private": (True, {"team": "db"}, ["db"])}
         eventually("the network to return", lambda host=host: networks(host), expected)
     n1.cli("restart", "db")
+    expect_error(n1, "no_such_object", "start", "paused")
 
 
 def test_force_deletes_data_without_an_unreachable_node(cluster):

@@ -92,6 +92,7 @@ impl JobManager {
             let (durable, on) = (Durable::Local, vec![self.agent.facts.name.clone()]);
             return Ok((Completion::Done, Accepted { job, name, durable, on, notices }));
         }
+        crate::objects::references::check_networks(&self.agent, &spec).await?;
         self.continue_job(&principal.relayed(), job, spec, ack).await
     }
 

@@ -28,6 +28,19 @@ pub(crate) fn not_found(name: &ObjectName) -> ServiceError {
     ServiceError::new(ErrorKind::NotFound, complaint)
 }
 
+/// Refuses a job whose network was removed. Its tasks would start without that network's isolation.
+pub(crate) async fn check_networks(agent: &Agent, spec: &JobSpec) -> Result<(), ServiceError> {
+    let names: Vec<_> =
+        network_objects(spec).filter(|name| name.kind == Kind::Network.as_str()).collect();
+    let look = move |core: &Core, _| {
+        names.into_iter().find(|name| core.state().version_of(name).is_none())
+    };
+    match agent.store.look(look).await? {
+        Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
+        None => Ok(()),
+    }
+}
+
 /// Refuses a job that refers to a missing secret or config that `commit` does not add.
 pub(crate) async fn check_references(
     agent: &Agent,
@@ -52,7 +65,12 @@ pub(crate) async fn check_references(
                 core.state().jobs_named(&spec.name).filter_map(|job| core.before(job));
             targets.any(|target| target.namespace == spec.namespace && target.runs_like(&spec))
         };
-        let returns = |name: &ObjectName| exists(&Retained::Removed.object(name)) && is_rollback();
+        // A task can read a retained secret or config, but would start without its network's settings.
+        let returns = |name: &ObjectName| {
+            name.kind != Kind::Network.as_str()
+                && exists(&Retained::Removed.object(name))
+                && is_rollback()
+        };
         names.into_iter().find(|name| !exists(name) && !returns(name))
     };
     match agent.store.look(look).await? {
