@@ -30,15 +30,8 @@ pub(crate) fn not_found(name: &ObjectName) -> ServiceError {
 
 /// Refuses a job whose network was removed. Its tasks would start without that network's isolation.
 pub(crate) async fn check_networks(agent: &Agent, spec: &JobSpec) -> Result<(), ServiceError> {
-    let names: Vec<_> =
-        network_objects(spec).filter(|name| name.kind == Kind::Network.as_str()).collect();
-    let look = move |core: &Core, _| {
-        names.into_iter().find(|name| core.state().version_of(name).is_none())
-    };
-    match agent.store.look(look).await? {
-        Some(missing) => Err(ServiceError::invalid(not_found(&missing).complaint())),
-        None => Ok(()),
-    }
+    let names = network_objects(spec).filter(|name| name.kind == Kind::Network.as_str());
+    check_exist(agent, spec, names.collect()).await
 }
 
 /// Refuses a job that refers to a missing secret or config that `commit` does not add.
@@ -54,7 +47,15 @@ pub(crate) async fn check_references(
         .groups
         .iter()
         .all(|group| group.count == 0 && group.tasks.iter().all(|task| task.marathon.is_some()));
-    if names.is_empty() || is_suspended {
+    if is_suspended { Ok(()) } else { check_exist(agent, spec, names).await }
+}
+
+async fn check_exist(
+    agent: &Agent,
+    spec: &JobSpec,
+    names: Vec<ObjectName>,
+) -> Result<(), ServiceError> {
+    if names.is_empty() {
         return Ok(());
     }
     let spec = spec.clone();
