@@ -123,9 +123,10 @@ impl Resting {
 
     /// Its bytes with `changes` behind them, which are read as one document again.
     pub(crate) fn followed_by<'a>(&self, changes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-        let mut bytes = self.bytes.clone();
-        changes.for_each(|change| bytes.extend_from_slice(change));
-        bytes
+        let mut parts = vec![self.bytes.as_slice()];
+        changes.for_each(|change| parts.push(change));
+        // The result is stored, so it gets no spare capacity.
+        parts.concat()
     }
 
     /// What is kept of `document`, which loads from `bytes`: this one and `count` changes.
