@@ -34,6 +34,7 @@ use crate::feed::{self, Feed, Inlets, Reach, Roster, Watching};
 use crate::handle::Gossip;
 use crate::replication::crash_guard::Suspects;
 use crate::replication::log_state::{Knowledge, News};
+use crate::replication::receipts::Receipts;
 use crate::replication::sync::Sync;
 use crate::store::journal::{Contents, Journal, Membership};
 use crate::store::journal_error::JournalError;
@@ -388,6 +389,7 @@ fn assemble(
         reach,
         book,
         synced,
+        Receipts::new(scribe.confirmed()),
         orders.clone(),
         Arc::clone(&roster),
         Arc::clone(&gatekeeper),

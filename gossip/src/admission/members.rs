@@ -95,6 +95,11 @@ impl Members {
         self.knows(node) && !self.ruling.out.contains(node)
     }
 
+    /// The nodes whose proof still holds.
+    pub(crate) fn current(&self) -> impl Iterator<Item = NodeId> {
+        self.chains.keys().copied().filter(|node| !self.ruling.out.contains(node))
+    }
+
     /// All whom `grantor` admitted itself, as their proofs say.
     pub(crate) fn granted_by<'a>(
         &'a self,

@@ -29,6 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use crate::admission::members::{Notice, Ruling};
 use crate::api::{Entry, Failure, Flawed, Invited};
 use crate::replication::log_state::{Knowledge, News};
+use crate::replication::receipts::Confirmed;
 use crate::replication::sync::Pending;
 use crate::store::journal::{Journal, Writes};
 use crate::store::journal_error::JournalError;
@@ -42,6 +43,7 @@ mod fast_path;
 mod group_commit;
 mod orders;
 mod removals;
+mod tombstones;
 
 pub(crate) use fast_path::{Shortcut, Untold};
 
@@ -164,8 +166,7 @@ pub(crate) struct Scribe {
     removed: BTreeSet<JobId>,
     /// All that were removed by some moment since.
     ageing: (Instant, BTreeSet<JobId>),
-    /// How many of its own it keeps.
-    tombstones: usize,
+    tombstones: tombstones::Retention,
 }
 
 /// One commit in the making.
@@ -226,9 +227,14 @@ impl Scribe {
             leaps: checkpoint_gaps::Leaps::default(),
             put_off,
             removed,
-            tombstones,
+            tombstones: tombstones::Retention::new(tombstones),
             ageing: (Instant::now(), BTreeSet::new()),
         }
+    }
+
+    /// Where the loop records how much of this start's log each member has.
+    pub(crate) fn confirmed(&self) -> Confirmed {
+        self.tombstones.confirmed.clone()
     }
 
     /// Starts the thread; it ends at `Stop`, at a failure, or when nobody can order any more.

@@ -110,9 +110,20 @@ impl Schedule {
 
     /// When it was due last, at `at` or before.
     pub fn last(&self, at: WallTime) -> Option<WallTime> {
-        let (cron, zone) = self.read().ok()?;
-        let due = wall(&cron.find_previous_occurrence(&zoned(at, zone)?, true).ok()?)?;
-        (due > self.since).then_some(due)
+        self.past(at).next()
+    }
+
+    /// All times at which it was due up to `at`, the latest first.
+    pub fn past(&self, mut at: WallTime) -> impl Iterator<Item = WallTime> {
+        let rule = self.read().ok();
+        std::iter::from_fn(move || {
+            let (cron, zone) = rule.as_ref()?;
+            // In a repeated hour, croner rounds a fraction of a second up.
+            let second = zoned(WallTime(at.0 - at.0 % 1000), zone.clone())?;
+            let due = wall(&cron.find_previous_occurrence(&second, true).ok()?)?;
+            at = WallTime(due.0.saturating_sub(1));
+            (due > self.since).then_some(due)
+        })
     }
 
     /// A moment as people there read it.
@@ -250,6 +261,22 @@ mod tests {
             let (schedule, from) = (of(cron, zone), at(from));
             assert_eq!(schedule.last(from), Some(at(last)), "{cron} {zone}");
             assert_eq!(schedule.next(from), Some(at(next)), "{cron} {zone}");
+        }
+    }
+
+    #[test]
+    fn past_times_are_those_that_came_due_also_when_the_clocks_change() {
+        for cron in ["* * * * * *", "*/20 * * * *", "30 2 * * *", "0 * * * *", "0 0 1 * *"] {
+            for now in ["2026-03-29T01:02:00.5Z", "2026-10-25T01:02:00Z", "2026-10-25T05:00:00Z"] {
+                let schedule = of(cron, "Europe/Berlin");
+                let mut past: Vec<_> = schedule.past(at(now)).take(200).collect();
+                past.reverse();
+                let forwards = std::iter::successors(Some(past[0]), |due| schedule.next(*due));
+                let forwards: Vec<_> = forwards.take_while(|due| *due <= at(now)).collect();
+                assert_eq!(past, forwards, "{cron} at {now}");
+                let recent = Schedule { since: past[196], ..schedule };
+                assert_eq!(recent.past(at(now)).count(), 3, "{cron} at {now}");
+            }
         }
     }
 

@@ -4,15 +4,12 @@
 //! not from how long it has been there, and on average a record is written
 //! at most three times. A checkpoint is one commit with what it drops.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use gossip_core::checkpoint::{BURIED_MAX, Gathering};
 use gossip_core::fact::Record;
-use gossip_core::id::{ContentHash, JobId};
 use gossip_core::log::{Batch, logs_of};
 use gossip_core::room::Room;
-use gossip_core::spec::JobSpec;
 use tokio::sync::mpsc;
 
 use crate::admission::gatekeeper::wall_time;
@@ -105,25 +102,6 @@ impl Scribe {
         }
     }
 
-    /// The last run of each schedule, which would be due again without its tombstone.
-    fn last_runs(&mut self) -> Result<BTreeSet<JobId>, JournalError> {
-        let (mut due, now) = (BTreeMap::new(), wall_time());
-        for log in self.knowledge.held().keys() {
-            let batches = self.journal.read(log, 0, usize::MAX)?;
-            let records = batches.iter().flat_map(|batch| batch.records.iter().flatten());
-            for record in records.filter_map(|bytes| Record::decode(bytes).ok().flatten()) {
-                if let Record::Spec(blob) = record {
-                    let last = JobSpec::from_blob(&blob).ok().and_then(|it| it.schedule?.last(now));
-                    due.extend(last.map(|last| (ContentHash::of(&blob), last)));
-                }
-            }
-        }
-        let runs = self.knowledge.documents().intents().filter_map(|(job, intent)| {
-            Some(JobId::of_run(job, *due.get(&intent.generation()?.spec)?))
-        });
-        Ok(runs.collect())
-    }
-
     /// Writes a checkpoint. All that was written before is on the disk.
     fn checkpoint(&mut self, round: &mut Round) -> Result<(), JournalError> {
         let Author { key, cluster, log: current, .. } = &self.author.clone();
@@ -140,12 +118,8 @@ impl Scribe {
                 }
             }
         }
-        // All logs are read for it, so many go at a time.
-        if gathering.tombstones() > self.tombstones.saturating_add(self.tombstones / 4) {
-            let runs = self.last_runs()?;
-            gathering
-                .forget(self.tombstones, |job| self.knowledge.is_named(job) || runs.contains(job));
-        }
+        let (knowledge, journal) = (&self.knowledge, &mut self.journal);
+        self.tombstones.expire(&mut gathering, current.node, knowledge, journal, wall_time())?;
         let mut jobs = self.knowledge.documents().fates(&self.removed);
         jobs.objects.extend(self.knowledge.object_histories());
         let records =
@@ -156,6 +130,7 @@ impl Scribe {
             orders::keep(None, batch, round);
         }
         self.removed = self.knowledge.documents().removed();
+        self.tombstones.checkpoint_end = Some(self.next());
         Ok(())
     }
 }

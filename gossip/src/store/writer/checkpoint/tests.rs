@@ -27,6 +27,7 @@ use crate::store::journal::{FILE, Journal};
 
 mod floor;
 mod objects;
+mod runs;
 
 const JOBS: u8 = 6;
 

@@ -5,7 +5,7 @@ use gossip_core::grant::Role;
 
 use super::*;
 
-fn hosts() -> [Host; 3] {
+pub(super) fn hosts() -> [Host; 3] {
     let founder = Key::from_seed([9; 32]);
     let (cluster, chain) = Chain::found(&founder, 1);
     [1, 2, 3].map(|n| {
@@ -18,7 +18,7 @@ fn hosts() -> [Host; 3] {
     })
 }
 
-fn submit(job: JobId, counter: u64) -> Vec<Entry> {
+pub(super) fn submit(job: JobId, counter: u64) -> Vec<Entry> {
     let generation = Generation { counter, spec: ContentHash::of(b"spec") };
     vec![Entry::Edit { job, edit: Edit::Submit { generation, over: Vec::new(), at: WallTime(1) } }]
 }
@@ -27,7 +27,7 @@ fn live(host: &Host) -> BTreeSet<JobId> {
     host.state.jobs().filter(|(_, intent)| !intent.removed).map(|(job, _)| *job).collect()
 }
 
-fn exchange(hosts: &mut [Host], dice: &mut StdRng) {
+pub(super) fn exchange(hosts: &mut [Host], dice: &mut StdRng) {
     let count = hosts.len();
     let mut pulls = |pair: usize| {
         let both = hosts.get_disjoint_mut([pair / count, pair % count]);
