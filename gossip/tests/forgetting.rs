@@ -2,11 +2,13 @@
 
 use crate::support;
 use crate::support::{Node, now};
-use gossip::{Entry, Purpose};
+use gossip::{Entry, Event, Purpose};
 use gossip_core::fact::{Claim, Record};
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::intent::Edit;
+use gossip_core::schedule::Schedule;
 use gossip_core::slot::Generation;
+use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
 
 const GONE: JobId = JobId::new([1; 16]);
 const LEFT: JobId = JobId::new([2; 16]);
@@ -105,6 +107,47 @@ async fn who_was_away_until_even_its_tombstone_was_gone_knows_that_a_job_was_rem
     a.until_intent(GONE, |intent| intent.removed).await;
     for node in [a, b] {
         assert_eq!(Vec::from_iter(node.state.jobs().map(|(job, _)| *job)), [LEFT]);
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn old_cron_runs_leave_no_tombstones_once_every_member_has_confirmed_them() {
+    let mut a = Node::with_default_limits(Purpose::Found).await;
+    let mut b = Node::join(a.invite(1).await).await;
+    let (a_id, b_id, port) = (a.id(), b.id(), b.port());
+    a.until_state(|state| state.nodes().any(|(node, _)| *node == b_id)).await;
+    b.sees(a_id).await;
+    let away = b.stop().await;
+
+    let schedule = Schedule::new("@hourly".to_owned(), None);
+    let runs: Vec<_> = schedule.past(now()).take(300).map(|it| JobId::of_run(&LEFT, it)).collect();
+    let task = TaskSpec::of(Program::process(vec!["true".into()], None));
+    let spec = JobSpec::of_task("cron".into(), JobKind::Batch, 1, task);
+    let spec = JobSpec { schedule: Some(Box::new(schedule)), ..spec };
+    let (spec, blob) = spec.to_blob().expect("encodes");
+    let edit =
+        Edit::Submit { generation: Generation { counter: 1, spec }, over: Vec::new(), at: now() };
+    a.append(vec![Entry::Fact(Record::Spec(blob)), Entry::Edit { job: LEFT, edit }]).await;
+    let removed = runs.iter().chain([&GONE]).map(|&job| Entry::Edit { job, edit: Edit::Remove });
+    a.append(removed.collect()).await;
+    for _ in 0..5 {
+        a.append(changes(1000)).await;
+    }
+    let known = |state: &gossip_core::state::State| {
+        runs.iter().filter(|run| state.job(run).is_some()).count()
+    };
+    assert_eq!((a.state.jobs().count(), known(&a.state)), (1, 300));
+
+    let b = Node::again(away, port).await;
+    for _ in 0..2 {
+        let ticket = a.append(changes(1000)).await;
+        a.until(|event| matches!(event, Event::Persisted { ticket: t, .. } if *t == ticket)).await;
+    }
+    a.append(changes(1)).await;
+    for mut node in [b, a] {
+        node.until_state(|state| known(state) == 200).await;
+        assert!(node.state.job(&GONE).is_some_and(|intent| intent.removed));
         node.stop().await;
     }
 }

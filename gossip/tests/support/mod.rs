@@ -56,9 +56,15 @@ pub(crate) async fn try_start_at(
     purpose: Purpose,
     port: u16,
 ) -> Result<Started, StartError> {
-    let key = gossip::load_identity(dir).expect("identity");
-    let listen = vec![SocketAddr::from(([127, 0, 0, 1], port))];
-    let config = Config { tombstones: 2, ..Config::new(dir.to_owned(), listen) };
+    try_start_with(Config { tombstones: 2, ..config(dir, port) }, purpose).await
+}
+
+fn config(dir: &Path, port: u16) -> Config {
+    Config::new(dir.to_owned(), vec![SocketAddr::from(([127, 0, 0, 1], port))])
+}
+
+async fn try_start_with(config: Config, purpose: Purpose) -> Result<Started, StartError> {
+    let key = gossip::load_identity(&config.data).expect("identity");
     timeout(SOON * 2, gossip::start(config, key, purpose)).await.expect("starts or fails")
 }
 
@@ -132,7 +138,19 @@ impl Node {
     }
 
     async fn at(dir: &Path, purpose: Purpose, port: u16) -> Self {
-        let started = try_start_at(dir, purpose, port).await.expect("starts");
+        Self::of(try_start_at(dir, purpose, port).await.expect("starts"))
+    }
+
+    /// Like [`Node::new`], but it keeps as many tombstones as an agent does.
+    pub(crate) async fn with_default_limits(purpose: Purpose) -> Self {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let started = try_start_with(config(dir.path(), 0), purpose).await.expect("starts");
+        let mut node = Self { dir: Some(dir), ..Self::of(started) };
+        node.open().await;
+        node
+    }
+
+    fn of(started: Started) -> Self {
         let Started { gossip, events, cluster, chain, log, past, addresses, .. } = started;
         let mut state = State::default();
         for (log, update) in past {
