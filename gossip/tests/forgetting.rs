@@ -121,7 +121,7 @@ async fn old_cron_runs_leave_no_tombstones_once_every_member_has_confirmed_them(
     let away = b.stop().await;
 
     let schedule = Schedule::new("@hourly".to_owned(), None);
-    let runs: Vec<_> = schedule.past(now()).take(300).map(|it| JobId::of_run(&LEFT, it)).collect();
+    let runs: Vec<_> = schedule.past(now()).take(1000).map(|it| JobId::of_run(&LEFT, it)).collect();
     let task = TaskSpec::of(Program::process(vec!["true".into()], None));
     let spec = JobSpec::of_task("cron".into(), JobKind::Batch, 1, task);
     let spec = JobSpec { schedule: Some(Box::new(schedule)), ..spec };
@@ -137,7 +137,7 @@ async fn old_cron_runs_leave_no_tombstones_once_every_member_has_confirmed_them(
     let known = |state: &gossip_core::state::State| {
         runs.iter().filter(|run| state.job(run).is_some()).count()
     };
-    assert_eq!((a.state.jobs().count(), known(&a.state)), (1, 300));
+    assert_eq!((a.state.jobs().count(), known(&a.state)), (1, 1000));
 
     let b = Node::again(away, port).await;
     for _ in 0..2 {
@@ -145,9 +145,11 @@ async fn old_cron_runs_leave_no_tombstones_once_every_member_has_confirmed_them(
         a.until(|event| matches!(event, Event::Persisted { ticket: t, .. } if *t == ticket)).await;
     }
     a.append(changes(1)).await;
+    let left = known(&a.state);
+    assert!(left < 1000);
     for mut node in [b, a] {
-        node.until_state(|state| known(state) == 200).await;
-        assert!(node.state.job(&GONE).is_some_and(|intent| intent.removed));
+        node.until_state(|state| known(state) == left).await;
+        node.until_intent(GONE, |intent| intent.removed).await;
         node.stop().await;
     }
 }

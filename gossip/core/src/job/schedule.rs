@@ -104,8 +104,17 @@ impl Schedule {
 
     /// When it comes due next after `at`; never, for one that does not check.
     pub fn next(&self, at: WallTime) -> Option<WallTime> {
-        let (cron, zone) = self.read().ok()?;
-        wall(&cron.find_next_occurrence(&zoned(at, zone)?, false).ok()?)
+        self.future(at).next()
+    }
+
+    /// All times at which it comes due after `at`.
+    pub fn future(&self, mut at: WallTime) -> impl Iterator<Item = WallTime> {
+        let rule = self.read().ok();
+        std::iter::from_fn(move || {
+            let (cron, zone) = rule.as_ref()?;
+            at = wall(&cron.find_next_occurrence(&zoned(at, zone.clone())?, false).ok()?)?;
+            Some(at)
+        })
     }
 
     /// When it was due last, at `at` or before.
@@ -271,7 +280,7 @@ mod tests {
                 let schedule = of(cron, "Europe/Berlin");
                 let mut past: Vec<_> = schedule.past(at(now)).take(200).collect();
                 past.reverse();
-                let forwards = std::iter::successors(Some(past[0]), |due| schedule.next(*due));
+                let forwards = std::iter::once(past[0]).chain(schedule.future(past[0]));
                 let forwards: Vec<_> = forwards.take_while(|due| *due <= at(now)).collect();
                 assert_eq!(past, forwards, "{cron} at {now}");
                 let recent = Schedule { since: past[196], ..schedule };

@@ -1,8 +1,8 @@
 //! Decides which tombstones a checkpoint of this node drops.
 //!
-//! A node keeps a fixed number of its latest tombstones. Those of cron runs go earlier, because
-//! they are the only ones that accumulate without any action by a user. They wait until every
-//! member has them: an isolated node may hold its own pending copy of the same run.
+//! A node keeps a fixed number of its latest tombstones. Those of cron runs accumulate without any
+//! action by a user, so they go earlier if later runs imply them. They wait until every member has
+//! them: an isolated node may hold its own pending copy of the same run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use gossip_core::checkpoint::Gathering;
 use gossip_core::fact::Record;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
+use gossip_core::run_history::RunHistory;
 use gossip_core::schedule::Schedule;
 use gossip_core::spec::JobSpec;
 
@@ -17,14 +18,6 @@ use crate::replication::log_state::Knowledge;
 use crate::replication::receipts::Confirmed;
 use crate::store::journal::Journal;
 use crate::store::journal_error::JournalError;
-
-/// The latest runs of a schedule that stay known, so that they are not repeated after the clock
-/// is set back. At one run a minute this covers the three hours that Vixie cron does.
-const RUNS_REMEMBERED: usize = 200;
-
-/// A run's id is a hash, so runs are found by walking their schedule backwards. The walk ends after
-/// this many times in a row without a run. Tombstones beyond that count like those of other jobs.
-const GAP_MAX: usize = 500;
 
 /// Finding old runs reads all logs, so it waits for this many new tombstones.
 const BATCH_MIN: usize = 250;
@@ -68,7 +61,7 @@ impl Retention {
                 knowledge.is_buried(run) || knowledge.documents().intent(run).is_some()
             };
             let old = schedules.iter().flat_map(|(job, schedule)| {
-                known_runs(job, schedule, now, is_known).skip(RUNS_REMEMBERED)
+                RunHistory { job: *job, schedule, is_known }.implied(now)
             });
             let old: BTreeSet<_> = old.collect();
             gathering.forget(0, |job| !old.contains(job) || knowledge.is_named(job));
@@ -105,15 +98,4 @@ fn schedules(
         .intents()
         .filter_map(|(job, intent)| Some((*job, of_spec.get(&intent.generation()?.spec)?.clone())));
     Ok(jobs.collect())
-}
-
-/// The runs of `job` up to `now`, the latest first.
-fn known_runs(
-    job: &JobId,
-    schedule: &Schedule,
-    now: WallTime,
-    is_known: impl Fn(&JobId) -> bool,
-) -> impl Iterator<Item = JobId> {
-    let mut runs = schedule.past(now).map(|due| JobId::of_run(job, due));
-    std::iter::from_fn(move || runs.by_ref().take(GAP_MAX).find(&is_known))
 }

@@ -19,6 +19,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::moment::WallTime;
 use gossip_core::rendezvous;
+use gossip_core::run_history::RunHistory;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, OnLoss};
 
@@ -74,9 +75,11 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
             };
             let active_max =
                 if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
+            let is_known = |run: &JobId| view.cluster.state().job(run).is_some();
             if begins(view.cluster, now, job, due)
                 && (!forbids_retries(spec) || is_deciding_side(view.cluster))
                 && runs_of(view.cluster, job).filter(|(_, run)| !is_void(run)).count() < active_max
+                && !(RunHistory { job: *job, schedule, is_known }).implies(due)
             {
                 let mut spec = schedule.run(*job, spec, due);
                 if forbids_retries(&spec) {

@@ -118,6 +118,20 @@ fn only_the_last_runs_are_kept() {
 }
 
 #[test]
+fn a_run_without_a_tombstone_is_not_repeated_after_the_clock_is_set_back() {
+    let mut cluster = Cluster::new(&[1000]);
+    let later = (4..400).map(|number| JobId::of_run(&job(), WallTime(number * 10_000)));
+    let updates = vec![(cluster.logs[0], Update::Buried(later.collect()))];
+    cluster.mail.push_back((0, Input::Updates(updates)));
+    cluster.ask(0, submit_each_ten());
+    cluster.run(45_000);
+    assert_eq!((runs(&cluster), cluster.tasks.len()), (vec![], 0));
+    cluster.now = 3_995_000;
+    cluster.run(6000);
+    assert_eq!(runs(&cluster), [4000]);
+}
+
+#[test]
 fn a_clock_that_most_others_contradict_begins_nothing() {
     let mut cluster = Cluster::new(&[1000, 1000, 1000]);
     let adverts = |cluster: &mut Cluster, ahead: u64| {

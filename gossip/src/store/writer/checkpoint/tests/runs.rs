@@ -1,5 +1,6 @@
 //! Tombstones of old cron runs go long before those of other jobs.
 
+use gossip_core::run_history::RunHistory;
 use gossip_core::schedule::Schedule;
 
 use super::floor::{exchange, hosts, submit};
@@ -10,16 +11,17 @@ use crate::replication::receipts::Receipts;
 const CRON: JobId = JobId::new([1; 16]);
 const OTHER: JobId = JobId::new([2; 16]);
 
-/// Three members, the first of which has removed another job and then these runs of an hourly
-/// schedule, the latest first. The schedule missed 100 times in between.
+/// Three members, the first of which has removed another job and then 1,000 runs of an hourly
+/// schedule. Also returns the runs that need no tombstone.
 fn with_removed_runs() -> ([Host; 3], Vec<JobId>) {
     let mut hosts = hosts();
     hosts[0].tombstones = usize::MAX;
     hosts[0].restart();
     let schedule = Schedule::new("0 * * * *".to_owned(), None);
-    let mut runs: Vec<_> =
-        schedule.past(wall_time()).take(400).map(|due| JobId::of_run(&CRON, due)).collect();
-    runs.drain(150..250);
+    let runs: Vec<_> =
+        schedule.past(wall_time()).take(1000).map(|due| JobId::of_run(&CRON, due)).collect();
+    let is_known = |run: &JobId| runs.contains(run);
+    let implied = RunHistory { job: CRON, schedule: &schedule, is_known }.implied(wall_time());
     let spec = JobSpec::from_blob(&spec(0, &hosts[0].key.id()).0).expect("decodes");
     let (hash, blob) = JobSpec { kind: JobKind::Batch, schedule: Some(Box::new(schedule)), ..spec }
         .to_blob()
@@ -32,7 +34,8 @@ fn with_removed_runs() -> ([Host; 3], Vec<JobId>) {
     exchange(&mut hosts, &mut StdRng::seed_from_u64(0));
     hosts[0].checkpoint();
     hosts[0].checkpoint();
-    (hosts, runs)
+    assert!(!implied.is_empty());
+    (hosts, implied)
 }
 
 /// These members read the first one's log and confirm it. Then it writes a checkpoint.
@@ -53,13 +56,17 @@ fn known(host: &Host, jobs: &[JobId]) -> Vec<JobId> {
 }
 
 #[test]
-fn only_the_latest_runs_and_other_jobs_keep_their_tombstones() {
+fn only_implied_runs_lose_their_tombstones() {
     let (mut hosts, runs) = with_removed_runs();
+    let hourly = Schedule::new("0 * * * *".to_owned(), None);
+    let all = hourly.past(wall_time()).take(1100).map(|due| JobId::of_run(&CRON, due));
+    let all = known(&hosts[0], &all.collect::<Vec<_>>());
     checkpoint_after_sync(&mut hosts);
     for host in &mut hosts {
-        assert_eq!(known(host, &runs), runs[..200]);
+        assert_eq!(known(host, &runs), []);
         host.restart();
-        assert_eq!(known(host, &runs), runs[..200]);
+        assert_eq!(known(host, &runs), []);
+        assert_eq!(known(host, &all).len(), all.len() - runs.len());
         assert!(host.state.job(&OTHER).is_some_and(|intent| intent.removed));
     }
 }
@@ -78,6 +85,6 @@ fn an_isolated_member_does_not_keep_its_copy_of_an_old_run() {
     checkpoint_after_sync(&mut hosts);
     for host in &hosts {
         assert!(host.state.job(&oldest).is_some_and(|intent| intent.removed));
-        assert_eq!(known(host, &runs[..299]), runs[..200]);
+        assert_eq!(known(host, &runs), [oldest]);
     }
 }
