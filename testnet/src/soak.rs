@@ -34,7 +34,7 @@ pub(crate) const WEIGHTS: [(&str, f64, f64); 7] = [
     ("processes", 1.05, 2.0),
     ("files", 1.05, 8.0),
     ("disk, MiB", 1.1, 0.0),
-    // Half of a full run leaves the tombstones of 10,000 jobs and 182 names, and five nodes' logs.
+    // Half of a full run leaves the tombstones of 182 names and some jobs, and five nodes' logs.
     ("state, MiB", 1.05, 1.0),
 ];
 
