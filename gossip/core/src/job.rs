@@ -15,7 +15,6 @@ pub mod quota;
 pub mod resource_set;
 pub mod resources;
 pub mod restart;
-pub mod run_history;
 pub mod schedule;
 pub(crate) mod signal;
 pub mod slot;

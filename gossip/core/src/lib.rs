@@ -24,7 +24,7 @@ pub mod sign;
 pub use job::pod::{self, label_selector};
 pub use job::{
     constraint, container, dns as names, gpus, health, labels, limits, namespace, object_ref, pool,
-    quota, resource_set, resources, restart, run_history, schedule, slot, spec, spread,
+    quota, resource_set, resources, restart, schedule, slot, spec, spread,
 };
 pub use membership::{description, duplicate_key as twin, grant, invite, removal, watch};
 pub use protocol::{advert, bulletin, condition, indices, lease, market, wire, witnesses as panel};

@@ -5,6 +5,8 @@
 //!
 //! Must never: ask this machine for the time or its time zones. The zones are compiled in.
 
+pub mod run_history;
+
 use croner::Cron;
 use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};

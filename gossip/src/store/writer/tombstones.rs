@@ -10,8 +10,8 @@ use gossip_core::checkpoint::Gathering;
 use gossip_core::fact::Record;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
-use gossip_core::run_history::RunHistory;
 use gossip_core::schedule::Schedule;
+use gossip_core::schedule::run_history::RunHistory;
 use gossip_core::spec::JobSpec;
 
 use crate::replication::log_state::Knowledge;

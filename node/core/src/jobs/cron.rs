@@ -19,7 +19,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::moment::WallTime;
 use gossip_core::rendezvous;
-use gossip_core::run_history::RunHistory;
+use gossip_core::schedule::run_history::RunHistory;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, OnLoss};
 

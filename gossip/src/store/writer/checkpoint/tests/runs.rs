@@ -1,7 +1,7 @@
 //! Tombstones of old cron runs go long before those of other jobs.
 
-use gossip_core::run_history::RunHistory;
 use gossip_core::schedule::Schedule;
+use gossip_core::schedule::run_history::RunHistory;
 
 use super::floor::{exchange, hosts, submit};
 use super::*;
