@@ -97,7 +97,7 @@ impl Members {
 
     /// The nodes whose proof still holds.
     pub(crate) fn current(&self) -> impl Iterator<Item = NodeId> {
-        self.chains.keys().copied().filter(|node| !self.ruling.out.contains(node))
+        self.chains.keys().copied().filter(|node| self.is_member(node))
     }
 
     /// All whom `grantor` admitted itself, as their proofs say.

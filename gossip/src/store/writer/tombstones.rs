@@ -66,7 +66,7 @@ impl Retention {
             let old: BTreeSet<_> = old.collect();
             gathering.forget(0, |job| !old.contains(job) || knowledge.is_named(job));
         }
-        if gathering.tombstones() > self.limit && is_over_limit {
+        if is_over_limit {
             // The last run of a schedule would be due again without its tombstone.
             let last = schedules.iter().filter_map(|(job, it)| Some((job, it.last(now)?)));
             let last: BTreeSet<_> = last.map(|(job, due)| JobId::of_run(job, due)).collect();
