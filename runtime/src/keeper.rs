@@ -6,7 +6,8 @@
 //! a task must not be a process that gets upgraded.
 //!
 //! It takes no orders. The supervisors that wait take them from the socket, which
-//! is theirs too; the keeper sees to it that a few wait at all times, and sleeps.
+//! is theirs too; the keeper sees to it that a few wait at all times, and sleeps. After a burst of
+//! launches it retires the surplus.
 //!
 //! Orphans of a supervisor that died come to the keeper, which kills them: a
 //! supervisor that ends well leaves none.
@@ -44,7 +45,7 @@ use crate::alone::{Alone, LOOK_EVERY};
 use crate::cgroup::Tree;
 use crate::order::{self, LOCK, SOCKET, TASKS};
 use crate::sandbox::Facts;
-use crate::supervisor::{self, Post, TAKEN, WAITING, supervise};
+use crate::supervisor::{self, IDLE_MAX, Post, TAKEN, WAITING, supervise};
 use crate::sys::{self, Fork, Seat, Seats};
 use crate::{proc, removal};
 
@@ -54,6 +55,9 @@ const LOCK_RETRY: Duration = Duration::from_millis(5);
 
 /// Before the next attempt to fork, on a machine that is full.
 const FORK_RETRY: Duration = Duration::from_millis(100);
+
+/// Between the exits of two surplus supervisors. A burst that continues pays one fork for each.
+const RETIRE_EVERY: Duration = Duration::from_millis(500);
 
 /// Launches that may wait for a supervisor; beyond these the agent tries again.
 const BACKLOG: i32 = 1024;
@@ -83,6 +87,8 @@ struct Keeper {
     /// A supervisor died badly, so children that are none may come.
     orphans: bool,
     alone: Alone,
+    /// When the next surplus supervisor exits, while there is one.
+    retire_at: Option<Instant>,
     /// Nobody can come in any more.
     closed: bool,
 }
@@ -155,6 +161,7 @@ fn prepare(dir: &Path, every: Duration) -> io::Result<Option<Keeper>> {
         supervisors: HashSet::new(),
         orphans: false,
         alone,
+        retire_at: None,
         closed: false,
     }))
 }
@@ -215,7 +222,7 @@ impl Keeper {
                 let done;
                 (self, done) = self.replenish();
                 let retry = (!done).then_some(FORK_RETRY);
-                let wait = retry.into_iter().chain(self.alone.wait()).min();
+                let wait = [retry, self.alone.wait(), self.retire()].into_iter().flatten().min();
                 timeout = wait.and_then(|wait| Timespec::try_from(wait).ok());
             }
             let always = [self.signals.as_fd(), self.wake.as_fd()];
@@ -273,6 +280,20 @@ impl Keeper {
             }
         }
         (self, true)
+    }
+
+    /// Makes one surplus supervisor exit if that is due. Returns the time until the next.
+    fn retire(&mut self) -> Option<Duration> {
+        let now = Instant::now();
+        if self.seats.taken() <= IDLE_MAX {
+            self.retire_at = None;
+            return None;
+        }
+        if self.retire_at.take_if(|at| *at <= now).is_some() {
+            // Only an idle one accepts this. A signal could reach one that just took a task.
+            let _ = connects(&self.dir);
+        }
+        Some(*self.retire_at.get_or_insert(now + RETIRE_EVERY) - now)
     }
 
     fn fork(mut self, seat: Seat) -> (Self, bool) {

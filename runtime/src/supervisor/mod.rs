@@ -79,6 +79,10 @@ use streams::Outputs;
 /// cost nothing.
 pub(crate) const WAITING: usize = 4;
 
+/// Idle supervisors that stay after a burst of launches. The margin over [`WAITING`] lets a few
+/// tasks come and go without a fork.
+pub(crate) const IDLE_MAX: usize = 2 * WAITING;
+
 /// What `ps` calls it; fifteen bytes are shown.
 const NAME: &CStr = c"starling-superv";
 const WAITING_NAME: &CStr = c"starling-waits";
@@ -224,7 +228,7 @@ impl Supervisor {
     /// Takes a place among those that wait, if there is one.
     fn sit(&mut self) -> bool {
         self.seat = self.post.seats.sit(self.pid);
-        if self.post.seats.is_leaving() {
+        if self.post.seats.is_leaving() || self.post.seats.taken() > IDLE_MAX {
             self.wake_keeper();
         }
         self.seat.is_some()
@@ -366,8 +370,8 @@ impl Supervisor {
                 }
                 let _ = order::say(connection, &done);
             }
-            // Somebody looked whether we are there.
-            Ok(None) => {}
+            // Somebody looked whether we are there, or the keeper has too many idle supervisors.
+            Ok(None) => self.leaves = self.post.seats.taken() >= IDLE_MAX,
             Err(error) => {
                 complain!("starling supervisor: a bad order: {error}");
                 let reason = order::shorten(format!("the order cannot be understood: {error}"));

@@ -93,8 +93,24 @@ async fn two_thousand_tasks_end_once_each_and_as_they_should() {
     }
     assert_eq!(started.len(), TASKS);
     until("no supervisor has a task", || stage.supervisors().is_empty()).await;
-    // As many as there are seats.
-    until("the others have left", || stage.waiting().len() <= 48).await;
+}
+
+#[tokio::test]
+async fn surplus_supervisors_exit_after_a_burst_and_running_tasks_stay() {
+    let mut stage = Stage::set().await;
+    stage.start("stays", "exec sleep 600").await;
+    let names: Vec<_> = (0..12).map(|n| format!("burst-{n}")).collect();
+    for name in &names {
+        stage.start(name, "exec sleep 600").await;
+    }
+    for name in &names {
+        stage.runtime.stop(&id(name), Duration::ZERO).await.expect("ordered");
+        stage.end(name).await;
+    }
+    until("eight are idle", || (stage.waiting().len(), stage.supervisors().len()) == (8, 1)).await;
+    assert_eq!(stage.supervisors()[0].to_string(), supervisor(&stage, "stays"));
+    stage.start("next", "exit 3").await;
+    assert_eq!(stage.end("next").await, End::Exited { code: 3 });
 }
 
 /// What a process has waited for, and how long it ran.
