@@ -18,6 +18,7 @@
 //! no number of an actor is ever used twice, because no log is.
 
 pub(crate) mod first;
+pub(crate) mod packed;
 
 use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};

@@ -5,6 +5,7 @@
 //! tried again whenever its document moved. How much one author may have
 //! parked is bounded; beyond that its logs are not taken until some of it fits.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::thread;
@@ -14,6 +15,7 @@ use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::log::{LogId, Vector};
 
+use crate::replication::document::packed::Stored;
 use crate::replication::document::{self, Chapter, DocumentError, Resting};
 use crate::replication::quarantine::{self, Verdict};
 
@@ -56,14 +58,14 @@ pub(crate) enum Outcome {
 /// One job's documents: the first, and of the others those that count.
 #[derive(Clone, Debug, Default)]
 struct Chapters {
-    kept: Vec<(u64, Resting)>,
+    kept: Vec<(u64, Stored)>,
     /// What they say together; `None` where there is one.
     joined: Option<Arc<JobIntent>>,
 }
 
 impl Chapters {
-    fn get(&self, number: u64) -> Option<&Resting> {
-        self.kept.iter().find(|(other, _)| *other == number).map(|(_, resting)| resting)
+    fn get(&self, number: u64) -> Option<&Stored> {
+        self.kept.iter().find(|(other, _)| *other == number).map(|(_, stored)| stored)
     }
 
     fn put(&mut self, number: u64, mut resting: Resting) {
@@ -71,20 +73,20 @@ impl Chapters {
         self.kept.retain(|(other, _)| *other != number);
         // As a rule there is one.
         self.kept.reserve_exact(1);
-        self.kept.push((number, resting));
+        self.kept.push((number, Stored::Whole(resting.into())));
         if self.kept.len() == 1 {
             self.joined = None;
             return;
         }
-        let oldest = self.kept.iter().map(|(_, resting)| resting.intent.oldest_chapter()).max();
+        let oldest = self.kept.iter().map(|(_, stored)| stored.intent().oldest_chapter()).max();
         self.kept.retain(|(number, _)| *number == 0 || Some(*number) >= oldest);
         let mut joined = JobIntent::default();
-        self.kept.iter().for_each(|(_, resting)| joined.join(&resting.intent));
+        self.kept.iter().for_each(|(_, stored)| joined.join(stored.intent()));
         self.joined = Some(joined.into());
     }
 
     fn intent(&self) -> Option<&Arc<JobIntent>> {
-        self.joined.as_ref().or_else(|| self.kept.first().map(|(_, only)| &only.intent))
+        self.joined.as_ref().or_else(|| self.kept.first().map(|(_, only)| only.intent()))
     }
 
     /// Whether all that a chapter says was replaced since.
@@ -118,7 +120,22 @@ impl Documents {
     #[cfg(test)]
     pub(crate) fn bytes(&self, job: &JobId) -> usize {
         let kept = self.jobs.get(job).into_iter().flat_map(|chapters| &chapters.kept);
-        kept.map(|(_, resting)| resting.bytes.len()).sum()
+        kept.map(|(_, stored)| stored.bytes()).sum()
+    }
+
+    /// Packs the documents of `job` that allow it. That saves memory and slows their next change.
+    pub(crate) fn pack(&mut self, job: JobId) {
+        for (number, stored) in self.jobs.get_mut(&job).into_iter().flat_map(|it| &mut it.kept) {
+            stored.pack(&Chapter { job, number: *number });
+        }
+    }
+
+    /// A document, or its genesis if it has no change yet.
+    fn document(&self, chapter: &Chapter) -> Result<Cow<'_, Resting>, DocumentError> {
+        match self.jobs.get(&chapter.job).and_then(|it| it.get(chapter.number)) {
+            Some(stored) => stored.open(chapter),
+            None => document::genesis(chapter).map(Cow::Owned),
+        }
     }
 
     /// Drops these jobs' documents. The caller must neither offer nor edit them again.
@@ -194,15 +211,11 @@ impl Documents {
             return Ok(Some(first));
         }
         let text = |error: DocumentError| error.to_string();
-        let new;
-        let resting = match tried.or_else(|| chapters?.get(chapter.number)) {
-            Some(resting) => resting,
-            None => {
-                new = document::genesis(chapter).map_err(text)?;
-                &new
-            }
+        let resting = match tried {
+            Some(tried) => Cow::Borrowed(tried),
+            None => self.document(chapter).map_err(text)?,
         };
-        let change = document::edit(chapter, resting, log, edit);
+        let change = document::edit(chapter, &resting, log, edit);
         let Some(change) = change else { return Ok(None) };
         let mut after = resting.edited(log, &change, edit).map_err(text)?;
         quarantine::check_share(&after, &log.node, &change)?;
@@ -275,26 +288,18 @@ impl Documents {
 
     /// Gives the change back if it has to wait.
     fn attempt(&mut self, job: JobId, one: Offer, outcomes: &mut Vec<Outcome>) -> Option<Offer> {
-        let new;
         let chapter = Chapter { job, number: one.chapter };
-        let chapters = self.jobs.get(&job);
-        if chapters.is_some_and(|it| it.is_past(one.chapter)) {
+        if self.jobs.get(&job).is_some_and(|it| it.is_past(one.chapter)) {
             return None;
         }
-        let resting = match chapters.and_then(|it| it.get(one.chapter)) {
-            Some(resting) => resting,
-            None => match document::genesis(&chapter) {
-                Ok(genesis) => {
-                    new = genesis;
-                    &new
-                }
-                Err(error) => {
-                    outcomes.push(Outcome::Refused(one.log, one.number, error.to_string()));
-                    return None;
-                }
-            },
+        let verdict = match self.document(&chapter) {
+            Ok(resting) => quarantine::judge(&chapter, &resting, &one.writer, &one.change),
+            Err(error) => {
+                outcomes.push(Outcome::Refused(one.log, one.number, error.to_string()));
+                return None;
+            }
         };
-        match quarantine::judge(&chapter, resting, &one.writer, &one.change) {
+        match verdict {
             Verdict::Accepted(after) => {
                 self.jobs.entry(job).or_default().put(one.chapter, after);
                 outcomes.push(Outcome::Applied(one.log));

@@ -144,6 +144,8 @@ impl Knowledge {
                 news.rejected.push((log, number, reason));
             }
         }
+        let objects: Vec<_> = self.objects.intents().map(|(id, _)| *id).collect();
+        objects.into_iter().for_each(|id| self.objects.pack(id));
         self.suspects.touch_many(false);
         self
     }

@@ -59,6 +59,9 @@ impl Knowledge {
                 Outcome::Refused(log, number, reason) => news.rejected.push((log, number, reason)),
             }
         }
+        if is_changed {
+            self.objects.pack(object.0);
+        }
         if is_changed && let Some(history) = self.objects.intent(&object.0) {
             news.updates
                 .push((log, Update::Object(object, ObjectUpdate::History(history.clone()))));
