@@ -14,4 +14,5 @@ pub(crate) mod probe;
 pub(crate) mod rate_limit;
 pub(crate) mod request_streams;
 pub(crate) mod stream;
+pub(crate) mod stream_opener;
 pub(crate) mod swarm;

@@ -26,6 +26,7 @@ use crate::transport::backlog::{Backlog, Incoming};
 use crate::transport::close_timeout::Curt;
 use crate::transport::lan_discovery::Lan;
 use crate::transport::port_reuse::OneSocket;
+use crate::transport::stream_opener::StreamOpener;
 use crate::watch::Door;
 
 /// The persistent stream of frames between two members.
@@ -67,8 +68,8 @@ pub(crate) struct Behaviour {
     lan: Lan,
     frames: Backlog,
     requests: Backlog,
-    /// Only opens streams.
-    pub(crate) streams: libp2p_stream::Behaviour,
+    /// Only opens streams, and comes last.
+    pub(crate) streams: StreamOpener,
 }
 
 /// The streams that members open to a swarm.
@@ -168,7 +169,7 @@ fn behaviour(me: PeerId, relayed: relay::client::Behaviour, lan: Lan) -> (Behavi
         lan,
         frames: of_frames,
         requests: of_requests,
-        streams: libp2p_stream::Behaviour::new(),
+        streams: StreamOpener::default(),
     };
     (behaviour, Inbound { frames, requests })
 }
