@@ -247,11 +247,8 @@ impl Shares {
 /// Whether the member is new there.
 fn enter(askers: &mut Askers, layer: &Digest, member: NodeId, now: Instant) -> bool {
     let is_fresh = |at: &Instant| now.saturating_duration_since(*at) < ASKS_FOR;
-    if !askers.contains_key(layer) && askers.len() >= ASKED_LAYERS_MAX {
-        for of_layer in askers.values_mut() {
-            of_layer.retain(|_, at| is_fresh(at));
-        }
-        askers.retain(|_, of_layer| !of_layer.is_empty());
+    if !askers.contains_key(layer) {
+        askers.retain(|_, of_layer| of_layer.values().any(is_fresh));
         if askers.len() >= ASKED_LAYERS_MAX {
             return false;
         }
@@ -305,5 +302,7 @@ mod tests {
         }
         assert!(askers.len() <= ASKED_LAYERS_MAX);
         assert!(enter(&mut askers, &Digest::of(b"new"), node(1), later + ASKS_FOR));
+        enter(&mut askers, &layer, node(1), later + 2 * ASKS_FOR);
+        assert_eq!(askers.len(), 1, "layers that nobody asks for any more are dropped");
     }
 }
