@@ -122,7 +122,11 @@ impl Supervisor {
                 rest = Some((mounts, writers, pump));
                 (end, report)
             }
-            Err(NotStarted { fault, reason }) => {
+            Err(NotStarted { mut fault, reason }) => {
+                // Set-up needs the agent, for example to connect the network. The task may run again.
+                if fault == StartFault::System && order::is_closed(agent) {
+                    fault = StartFault::Interrupted;
+                }
                 let reason = order::shorten(reason);
                 let end = End::NotStarted { fault, reason: reason.clone() };
                 (end, Report::NotStarted { fault, reason })

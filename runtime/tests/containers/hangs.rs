@@ -159,6 +159,37 @@ async fn a_set_up_that_hangs_is_ended_although_its_agent_is_gone() {
 }
 
 #[tokio::test]
+async fn a_set_up_that_fails_after_its_agent_died_counts_as_interrupted() {
+    if !containers() {
+        return;
+    }
+    let stage = Stage::set().await;
+    let image = Image::of(&stage);
+    let Some(silent) = Silent::new() else { return };
+    let below = silent.place.join("root");
+    let launch = image.script("a", "true", |container| container.root = Root::Directory(below));
+    let mut launches = tokio::task::JoinSet::new();
+    let runtime = stage.runtime.clone();
+    launches.spawn(async move { runtime.launch(launch).await });
+    let state = stage.file("a", "state");
+    // The container's name files are written after the last check that the agent is there.
+    let texts = stage.file("a", "etc");
+    until("the set-up has begun", || texts.exists()).await;
+    launches.shutdown().await;
+    let dir = stage.close();
+    // The runtime's aborted tasks close their connections when they are next scheduled.
+    tokio::task::yield_now().await;
+    drop(silent);
+    let has_end = || std::fs::read_to_string(&state).is_ok_and(|text| text.contains("{\"end\""));
+    until("it has failed", has_end).await;
+    let (_stage, found) = Stage::reopen(dir).await;
+    let FoundState::Ended(End::NotStarted { fault, .. }) = found[0].state else {
+        panic!("{found:?}");
+    };
+    assert_eq!(fault, StartFault::Interrupted, "{found:?}");
+}
+
+#[tokio::test]
 async fn an_archive_that_is_not_read_can_be_stopped() {
     if !containers() {
         return;
