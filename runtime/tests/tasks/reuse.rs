@@ -93,6 +93,8 @@ async fn two_thousand_tasks_end_once_each_and_as_they_should() {
     }
     assert_eq!(started.len(), TASKS);
     until("no supervisor has a task", || stage.supervisors().is_empty()).await;
+    // As many as there are seats.
+    until("the others have left", || stage.waiting().len() <= 48).await;
 }
 
 #[tokio::test]
