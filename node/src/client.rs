@@ -14,6 +14,7 @@ pub(crate) mod jobs;
 pub(crate) mod lines;
 pub(crate) mod login;
 pub(crate) mod remote;
+pub(crate) mod removal;
 pub(crate) mod ssh;
 pub(crate) mod stdio;
 

@@ -213,7 +213,7 @@ fn a_job_brings_the_image_that_it_runs_from() {
     // What nobody has is named, and nothing is written.
     one.run(&["stop", "app"]).ok();
     until("it is over", || one.running("app") == 0);
-    one.run(&["image", "rm", "-f", "app:1"]).ok();
+    one.run(&["image", "rm", "-f", "--all-nodes", "app:1"]).ok();
     let told = one.run(&["bundle", "export", "-o", &pair.text("none.bundle"), "app"]);
     has(&told, &["app:1, which app uses", "image load"]);
     assert!(told.code == 1 && !pair.path("none.bundle").exists(), "{told:?}");

@@ -1,6 +1,6 @@
 //! A service with a volume runs where its data is, unless the user allows an empty replacement.
 
-use crate::support::{Host, busybox, cluster, image, until};
+use crate::support::{Host, api, busybox, cluster, image, until};
 
 const COUNT_STARTS: &str = "echo >>/data/starts; trap exit TERM; while :; do sleep 0.1; done";
 
@@ -43,6 +43,9 @@ fn a_service_waits_for_a_dead_node_until_that_is_removed() {
     expect_starts(&hosts[0], "cache", "h1", 1);
     assert_eq!(hosts[0].running("db"), 0);
     assert_eq!(hosts[0].json(&["why", "db"])["opinions"][0]["would_bid"], false);
+    assert!(hosts[0].line("--json node rm h2").err.contains(r#""code":"node_has_volumes""#));
+    let (status, _) = api::request(&hosts[0].data(), "DELETE /v1/nodes/h2", "").expect("a reply");
+    assert_eq!(status, 409);
     hosts[0].line("node rm --force h2").ok();
     expect_starts(&hosts[0], "db", "h1", 1);
 }

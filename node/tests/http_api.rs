@@ -71,8 +71,9 @@ fn curl_deploys_changes_and_rolls_back_a_service() {
 
     post(host, "jobs/web/scale", json!({ "replicas": 3.0 }), 202);
     settle(3);
+    let before = spec();
     act("restart");
-    assert_eq!(spec()["update"]["anew"], 1);
+    assert!(spec()["update"]["anew"].as_u64() > before["update"]["anew"].as_u64());
     assert_eq!(post(host, "jobs/web/dispatch", json!({}), 409)["error"]["code"], "not_a_batch");
 }
 

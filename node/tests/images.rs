@@ -160,7 +160,7 @@ fn an_image_in_use_is_kept_and_one_that_is_not_goes_everywhere() {
     until("its advert names it", || {
         founder.run(&["node", "inspect", "h2"]).ok().contains(&format!("images    1: {}", &id[..8]))
     });
-    let told = founder.run(&["--json", "image", "rm", "app:1"]);
+    let told = founder.run(&["--json", "image", "rm", "--all-nodes", "app:1"]);
     assert!(
         told.code == 1 && told.err.contains(r#""code":"in_use""#) && told.err.contains("h2"),
         "{told:?}"
@@ -168,7 +168,7 @@ fn an_image_in_use_is_kept_and_one_that_is_not_goes_everywhere() {
     assert_eq!(places(&founder, "app:1").len(), 2, "nobody removed it");
     founder.run(&["image", "tag", "app:1", "app:spare"]).ok();
     founder.run(&["rmi", "app:spare"]).ok();
-    let told = founder.run(&["image", "rm", "-f", "app:1"]);
+    let told = founder.run(&["image", "rm", "--all-nodes", "-f", "app:1"]);
     assert!(told.code == 0 && told.out.contains("untagged app:1"), "{told:?}");
     assert_eq!(founder.running("web"), 1);
     assert_eq!(founder.run(&["exec", "web.1", "--", "cat", "/etc/motd"]).ok(), "of the image\n");
@@ -199,12 +199,12 @@ fn an_image_is_free_once_the_job_that_ran_from_it_is_removed() {
     let told = founder.run(&["rm", "web"]);
     assert!(told.code == 0 && told.err.is_empty(), "{told:?}");
     assert!(!places(&other, "app:1").iter().any(|(_, state)| state.contains("in use")));
-    founder.run(&["image", "rm", "app:1"]).ok();
+    founder.run(&["image", "rm", "--all-nodes", "app:1"]).ok();
     load(&founder, &archive);
     // Whoever does not want to wait need not.
     begin("3600");
     founder.run(&["rm", "-d", "web"]).ok();
-    let told = founder.run(&["--json", "image", "rm", "app:1"]);
+    let told = founder.run(&["--json", "image", "rm", "--all-nodes", "app:1"]);
     assert!(told.code == 1 && told.err.contains(r#""code":"in_use""#), "{told:?}");
 }
 

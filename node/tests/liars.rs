@@ -62,7 +62,7 @@ fn run(host: &Host, name: &str) -> Told {
 
 /// Removes an image, as soon as this host has heard that the job is over which ran elsewhere.
 fn forget(host: &Host, name: &str) {
-    until("the image is not in use", || host.run(&["image", "rm", name]).code == 0);
+    until("the image is not in use", || host.run(&["image", "rm", "--all-nodes", name]).code == 0);
 }
 
 /// Hosts of which all but the last are full, so that what runs must run there.

@@ -38,18 +38,20 @@ fn data_lives_until_the_job_is_removed() {
         expect_starts(&host, starts, starts);
     }
     host.line("restart -d db").ok();
-    expect_starts(&host, 1, 6);
-    host.line("update -d db -e A=1").ok();
+    expect_starts(&host, 6, 6);
+    host.line("update -d db --force").ok();
     expect_starts(&host, 1, 7);
+    host.line("update -d db -e A=1").ok();
+    expect_starts(&host, 1, 8);
     assert_ne!(host.line("update -d db --update-order start-first").code, 0);
     host.line("stop db").ok();
     let file = image::beside(&host, "files").join("db.json");
     let job = serde_json::json!({"db": {"image": "box", "replicas": 1, "command": ["sh", "-c", COUNT_STARTS]}});
     std::fs::write(&file, job.to_string()).expect("written");
     host.run(&["deploy", image::text(&file)]).ok();
-    expect_starts(&host, 1, 8);
+    expect_starts(&host, 1, 9);
     assert_eq!(stored(&host), 2);
-    host.line("rm db").ok();
+    host.line("rm -v db").ok();
     until("its storage is deleted", || stored(&host) == 0);
     assert_ne!(host.line("inspect db").code, 0);
 }
@@ -76,7 +78,53 @@ fn start_and_restart_wait_for_the_node_with_the_data() {
     expect_starts(&hosts[0], 2, 2);
     hosts[0].line("run -d --cpus 0.8 --constraint node.hostname==h2 --exec -- sleep 600").ok();
     hosts[0].line("restart -d db").ok();
-    expect_starts(&hosts[0], 1, 3);
+    expect_starts(&hosts[0], 3, 3);
+}
+
+#[test]
+fn restart_returns_to_the_node_with_the_writable_layer() {
+    let Some(hosts) = image::possible().then(|| cluster(2)) else { return };
+    busybox::load(&hosts[0], "{}");
+    hosts[0].line("node cordon h1").ok();
+    hosts[1].sh("run -d --name db --restart always box", COUNT_STARTS).ok();
+    expect_starts(&hosts[0], 1, 1);
+    hosts[0].line("node uncordon h1").ok();
+    hosts[0].line("run -d --cpus 0.8 --constraint node.hostname==h2 --exec -- sleep 600").ok();
+    for starts in [2, 3] {
+        hosts[0].line("restart -d db").ok();
+        expect_starts(&hosts[0], starts, starts);
+    }
+    assert_eq!(hosts[0].places("db"), ["h2"]);
+    hosts[0].line("node cordon h2").ok();
+    hosts[0].line("restart -d db").ok();
+    expect_starts(&hosts[0], 1, 1);
+}
+
+#[test]
+fn rm_keeps_anonymous_volumes_until_their_node_is_pruned() {
+    let Some(hosts) = image::possible().then(|| cluster(2)) else { return };
+    let (client, holder) = (&hosts[0], &hosts[1]);
+    busybox::load(client, CONFIG);
+    client.line("node cordon h1").ok();
+    holder.sh("run -d --name db --restart always box", COUNT_STARTS).ok();
+    expect_starts(client, 1, 1);
+    let volumes = || client.line("-q volume ls").ok().lines().count();
+    until("the volume is listed", || volumes() == 1);
+    client.line("rm db").ok();
+    until("only the layer is deleted", || stored(holder) == 1);
+    client.line("volume prune -f").ok();
+    holder.sh("run --rm box", "echo >/data/temporary").ok();
+    until("only the kept volume is left", || stored(holder) == 1 && volumes() == 1);
+    let name = client.line("-q volume ls").ok().trim().replace('-', "");
+    assert_eq!(
+        holder.sh(&format!("run --rm -v {name}:/data box"), "wc -l </data/starts").ok(),
+        "1\n"
+    );
+    until("it is pruned", || holder.line("volume prune -f").code == 0 && stored(holder) == 0);
+
+    holder.sh("run -d --name each --global box", COUNT_STARTS).ok();
+    assert!(holder.line("--json rm each").err.contains(r#""code":"anonymous_volumes""#));
+    holder.line("rm -v each").ok();
 }
 
 #[test]

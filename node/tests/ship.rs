@@ -63,7 +63,7 @@ fn what_a_live_job_brought_along_is_not_pruned() {
     for why in ["--reserve-cpu=64", "--cron=@never", "--replicas=0"] {
         let wait = ["run", "-d", "--name", "waits", why, "--exec"];
         host.run(&[&wait[..], &["--ship", all, "--", "./prog"]].concat()).ok();
-        host.run(&["image", "prune", "-a"]).ok();
+        host.run(&["image", "prune", "-af"]).ok();
         assert_eq!(images(&host), 1);
         host.run(&["rm", "waits"]).ok();
         host.run(&["image", "prune"]).ok();

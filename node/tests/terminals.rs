@@ -128,10 +128,12 @@ fn ctrl_c_reaches_a_task_that_reads_nothing_unless_its_signals_are_kept_back() {
 fn images_go_from_all_nodes_only_if_somebody_at_a_terminal_agrees() {
     let hosts = cluster(1);
     let ask = |answer: &[u8]| {
-        let mut terminal = Terminal::of(&hosts[0].command(&["image", "prune", "-a"]), 24, 80);
+        let mut terminal =
+            Terminal::of(&hosts[0].command(&["image", "prune", "-a", "--all-nodes"]), 24, 80);
         terminal.shows("all nodes. Continue? [y/N]");
         terminal.types(answer);
         terminal.ends()
     };
     assert_eq!((ask(b"\n"), ask(b"y\n")), (1, 0));
+    assert_eq!(hosts[0].run(&["image", "prune", "-a"]).code, 1, "there is no terminal");
 }

@@ -191,6 +191,8 @@ fn a_copy_is_tried_before_the_others_follow_or_it_goes_back() {
     // Whatever else is changed meanwhile leaves the others as they are.
     hosts[0].run(&["scale", "web=4"]).ok();
     until("the fourth is as the others", || counts() == (3, 1));
+    // An update begins with a replica that is not ready.
+    until("all see it run", || hosts.iter().all(|host| host.running("web") == 4));
     // A second try is no better: what most copies run is gone back to.
     hosts[2].run(&["update", "web", "--priority", "60", "--", "sleep", &copies.version(3)]).ok();
     assert_eq!((counts(), copies.count(&copies.version(3))), ((3, 0), 1));

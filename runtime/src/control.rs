@@ -336,6 +336,18 @@ impl Runtime {
         blocking(move || storage::volume_owners(shared.caller.path())).await?
     }
 
+    /// The owners of the writable layers alone.
+    pub async fn layer_owners(&self) -> io::Result<BTreeSet<String>> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || storage::layer_owners(shared.caller.path())).await?
+    }
+
+    /// Deletes only the writable layers of owners that have no task any more.
+    pub async fn remove_layers(&self, owners: BTreeSet<String>) -> io::Result<()> {
+        let shared = Arc::clone(&self.0.shared);
+        blocking(move || storage::remove_layers(&shared.caller, &owners)).await?
+    }
+
     /// Deletes the writable layers and anonymous volumes of owners that have no task any more.
     pub async fn remove_storage(&self, owners: BTreeSet<String>) -> io::Result<()> {
         let shared = Arc::clone(&self.0.shared);

@@ -41,6 +41,7 @@ mod frame;
 pub mod gpu;
 mod ids;
 pub mod image;
+pub mod input;
 mod inside;
 mod keeper;
 mod landlock;

@@ -131,7 +131,7 @@ class Cluster:
 
         def empty() -> bool:
             if jobs := [job["id"] for job in self.first.listed("jobs", all="true")]:
-                self.first.cli("rm", *jobs)
+                self.first.cli("rm", "-v", *jobs)
             if DOCKER_LISTEN in self.first.flags:
                 self._remove_containers()
             self._remove_volumes()

@@ -89,7 +89,7 @@ pub enum Kind {
     Ports,
     /// A request body whose values are counted.
     ValueCount,
-    /// A project's dependencies, a time or volume options.
+    /// A project's dependencies, a time, volume options or a command line.
     ProjectText,
     /// A Compose file; what follows a line of `#env` is its `.env`.
     Compose,

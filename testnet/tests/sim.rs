@@ -135,6 +135,13 @@ fn an_original_stays_once_its_drain_is_cancelled() {
 }
 
 #[test]
+fn a_node_that_reboots_alone_does_not_yield_to_a_dead_one() {
+    let only = Some([0, 2, 3, 4, 12, 13, 14, 15].into());
+    let options = Options { weather: Weather::Mixed, only, ..options(None) };
+    assert_eq!(sim::run(910_040, &options).violations, []);
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let once = sim::run(7, &options(None));
     let again = sim::run(7, &options(None));

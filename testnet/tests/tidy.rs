@@ -181,10 +181,13 @@ fn only_binaries_use_clap() {
 #[test]
 fn the_api_takes_only_value_types_from_the_runtime() {
     let allowed = "image Digest ImageInfo LayerInfo LogLimits Origin PortRange ProcessRow Progress \
-                   Reference Removed SourceDocuments Usage";
+                   Reference Removed SourceDocuments Text Usage";
     for (path, text) in sources_in("node/api") {
         for rest in text.split("runtime::").skip(1) {
-            let rest = rest.trim_start_matches("image::").trim_start_matches("net::overlay::");
+            let rest = rest
+                .trim_start_matches("image::")
+                .trim_start_matches("net::overlay::")
+                .trim_start_matches("input::");
             let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
             let end = if rest.starts_with('{') { rest.find('}') } else { rest.find(is_separator) };
             for name in rest[..end.unwrap_or(rest.len())].split(is_separator) {

@@ -16,6 +16,9 @@ pub struct Principal {
     pub(crate) namespace: Option<String>,
     /// Set for a user of this host who asks directly, and so may be granted its paths.
     pub(crate) host_user: Option<u32>,
+    /// That user's process, if this node can see it.
+    #[serde(skip)]
+    pub(crate) process: Option<u32>,
     /// Set for a pod that calls the Kubernetes API.
     #[serde(skip)]
     pub(crate) account: Option<Box<Account>>,
@@ -48,7 +51,19 @@ impl Principal {
 
     /// The same caller, passing on what someone else wrote.
     pub fn relayed(&self) -> Self {
-        Self { host_user: None, ..self.clone() }
+        Self { host_user: None, process: None, ..self.clone() }
+    }
+
+    /// The same user of this host, asking from this process.
+    #[must_use]
+    pub fn in_process(self, process: Option<u32>) -> Self {
+        Self { process, ..self }
+    }
+
+    /// The same caller, seeing no other namespace.
+    #[must_use]
+    pub fn in_default_namespace(&self) -> Self {
+        Self { namespace: Some(self.default_namespace().to_owned()), ..self.clone() }
     }
 
     /// A remote operator.
@@ -63,12 +78,20 @@ impl Principal {
             role: Role::Deployer,
             namespace: None,
             host_user: None,
+            process: None,
             account: None,
         }
     }
 
     pub(crate) fn admin(name: String) -> Self {
-        Self { name, role: Role::Admin, namespace: None, host_user: None, account: None }
+        Self {
+            name,
+            role: Role::Admin,
+            namespace: None,
+            host_user: None,
+            process: None,
+            account: None,
+        }
     }
 
     /// Stands for a deployer whose request is carried out later, or on another node.
@@ -78,6 +101,7 @@ impl Principal {
             role: Role::Deployer,
             namespace: namespace.map(str::to_owned),
             host_user: None,
+            process: None,
             account: None,
         }
     }
@@ -89,6 +113,7 @@ impl Principal {
             role,
             namespace: (role != Role::Admin).then(|| namespace.to_owned()),
             host_user: None,
+            process: None,
             account: None,
         }
     }

@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub(crate) mod budget;
+pub mod checkout;
 pub mod clock;
 pub mod dockerd;
 pub(crate) mod grants;

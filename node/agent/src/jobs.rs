@@ -38,6 +38,7 @@ use crate::images::{ImageManager, fetching};
 use crate::network::NetworkManager;
 use crate::store::pulse::Pulse;
 use crate::store::{Commit, Interest};
+use crate::volumes::VolumeManager;
 
 /// The operations on jobs and on their tasks.
 #[derive(Clone, Debug)]
@@ -45,11 +46,22 @@ pub(crate) struct JobManager {
     agent: Agent,
     images: ImageManager,
     network: NetworkManager,
+    volumes: VolumeManager,
 }
 
 impl JobManager {
-    pub(crate) fn new(agent: &Agent, images: &ImageManager, network: &NetworkManager) -> Self {
-        Self { agent: agent.clone(), images: images.clone(), network: network.clone() }
+    pub(crate) fn new(
+        agent: &Agent,
+        images: &ImageManager,
+        network: &NetworkManager,
+        volumes: &VolumeManager,
+    ) -> Self {
+        Self {
+            agent: agent.clone(),
+            images: images.clone(),
+            network: network.clone(),
+            volumes: volumes.clone(),
+        }
     }
 }
 

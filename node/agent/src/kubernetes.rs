@@ -6,6 +6,7 @@ mod classes;
 mod conflicts;
 mod controller;
 mod delete;
+mod host_paths;
 mod manifests;
 mod orphans;
 mod read;

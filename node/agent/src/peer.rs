@@ -4,6 +4,7 @@ pub(crate) mod frames;
 pub(crate) mod host_ports;
 pub mod http;
 pub(crate) mod lasting;
+pub(crate) mod majority;
 pub(crate) mod members;
 pub mod write_timeout;
 

@@ -1,6 +1,7 @@
 //! Applies a whole job file, or reports what applying it would do.
 
 mod actions;
+mod checkouts;
 mod compose_text;
 pub(crate) mod conversion;
 mod definitions;
@@ -149,6 +150,7 @@ impl Projects {
                     volumes,
                     paths: project.paths(reader),
                     layout: project.layout(reader),
+                    checkouts: Some(project.checkouts(reader)),
                 }
             })
             .await?)
@@ -191,6 +193,7 @@ impl Projects {
         mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
+        check_limits(&request)?;
         if let Some(objects) = self.manifests(&mut request).await? {
             return self.apply_manifests(principal, objects, true).await;
         }
@@ -227,6 +230,7 @@ impl Projects {
         principal: &Principal,
         mut request: ApplyRequest,
     ) -> Result<ApplyReport, ServiceError> {
+        check_limits(&request)?;
         if let Some(objects) = self.manifests(&mut request).await? {
             return self.apply_manifests(principal, objects, true).await;
         }
@@ -269,6 +273,7 @@ impl Projects {
         mut request: ApplyRequest,
         translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
+        check_limits(&request)?;
         if let Some(objects) = self.manifests(&mut request).await? {
             // `kube-node` sends the pods of another control plane this way.
             return self.apply_manifests(&principal.relayed(), objects, false).await;
@@ -480,6 +485,23 @@ fn changed_since(core: &Core, objects: Vec<ObjectName>, since: WallTime) -> bool
         .any(|(_, body)| body.at > since)
 }
 
+/// Checks the limits that need no parsing, before any part of the request is applied.
+fn check_limits(request: &ApplyRequest) -> Result<(), ServiceError> {
+    // The jobs of a file are counted when it is parsed, and prerequisites may come alone.
+    match request.jobs.len() + request.specs.len() {
+        0 => {}
+        count => check_job_count(count)?,
+    }
+    request.prerequisites.check_sizes().map_err(ServiceError::invalid)
+}
+
+fn check_job_count(count: usize) -> Result<(), ServiceError> {
+    if !(1..=JOBS_MAX).contains(&count) {
+        return Err(bad(format!("the request has {count} jobs; send 1 to {JOBS_MAX}")));
+    }
+    Ok(())
+}
+
 fn sorted_jobs(
     ApplyRequest { jobs, mut specs, mut file, .. }: ApplyRequest,
 ) -> Result<Vec<Job>, ServiceError> {
@@ -489,10 +511,7 @@ fn sorted_jobs(
     }
     let tables =
         file.map_or(Ok(Vec::new()), |text| file::jobs(&text)).map_err(ServiceError::invalid)?;
-    let count = jobs.len() + specs.len() + tables.len();
-    if !(1..=JOBS_MAX).contains(&count) {
-        return Err(bad(format!("the request has {count} jobs; send 1 to {JOBS_MAX}")));
-    }
+    check_job_count(jobs.len() + specs.len() + tables.len())?;
     if let Some(unknown) = specs.iter().flat_map(starling_api::decode::unknown_in_spec).next() {
         return Err(bad(unknown));
     }

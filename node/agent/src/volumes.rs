@@ -17,6 +17,7 @@ pub(crate) mod problems;
 pub(crate) mod removal;
 pub(crate) mod subtrees;
 mod transfer;
+mod unused;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

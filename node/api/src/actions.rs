@@ -98,7 +98,7 @@ impl JobAction {
         let (mut spec, over) = spec_of(detail)?;
         match self {
             Self::Scale(replicas) => set_replicas(&mut spec, &detail.view, replicas)?,
-            Self::Restart => spec.update.anew = spec.update.anew.wrapping_add(1),
+            Self::Restart => spec.update.restart(),
             Self::Pause => spec.update.canaries = Some(0),
             Self::Resume => spec.update.canaries = None,
             Self::Rollback => spec = back(detail)?,

@@ -75,6 +75,16 @@ fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
     if before.version <= 20 && are_alike(&older, before, true) { older } else { spec }
 }
 
+/// A job that is deployed again after it ended returns to its host paths, wherever the file is applied.
+fn keep_source_nodes(spec: &mut JobSpec, before: &JobSpec) {
+    for group in &mut spec.groups {
+        let Some(old) = before.group(&group.name) else { continue };
+        if old.host_paths().any(|path| group.host_paths().any(|own| own == path)) {
+            group.source_node = old.source_node;
+        }
+    }
+}
+
 /// Drops the options that format 20 accepted without storing them, so that deploying an unchanged
 /// file after an upgrade repeats no work. A service keeps those that restrict it.
 fn as_format_20(mut spec: JobSpec) -> JobSpec {
@@ -146,7 +156,11 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     };
     spec.count_no_nodes();
     spec.update.went_back = None;
-    spec.groups.iter_mut().for_each(|group| group.host_grant = None);
+    for group in &mut spec.groups {
+        (group.host_grant, group.source_node) = (None, None);
+        group.sources_to_create.clear();
+        group.sources_without_data.clear();
+    }
     spec.set_versions(|_| None);
     spec.labels.remove(crate::frameworks::marathon::TIME_LABEL);
     spec.labels.remove(crate::frameworks::marathon::service_ports::LABEL);
@@ -315,7 +329,10 @@ impl Step {
     }
 
     fn decide(spec: JobSpec, known: Option<&JobDetail>, dry_run: bool) -> Self {
-        let spec = as_it_stands(spec, known);
+        let mut spec = as_it_stands(spec, known);
+        if let Some(before) = known.and_then(|known| known.spec.as_ref()) {
+            keep_source_nodes(&mut spec, before);
+        }
         let (name, job) = (spec.reference(), known.map(|it| it.view.id));
         let current = job.zip(known.and_then(|it| it.generation));
         let report = match outcome(&name, &spec, known, dry_run) {

@@ -1,6 +1,8 @@
 //! Job files: TOML or JSON with one table for each job. Each table is a `JobRequest`.
 
+pub mod arguments;
 pub mod build;
+pub mod checkout;
 pub mod compose;
 pub mod difference;
 pub mod order;
@@ -11,15 +13,27 @@ pub mod storage;
 pub mod volume_options;
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
 use crate::job::JobRequest;
+use crate::text::unix_line_ends;
 use crate::types::Complaint;
 use crate::volumes::replication::ReplicationRequest;
 
 /// The most jobs of one file: a mistake, if there are more.
 pub const JOBS_MAX: usize = 1000;
+
+/// The largest Compose file, env file or label file.
+pub const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// The largest request that deploys jobs, and therefore the largest job file or manifest.
+pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// Reads a file of the caller whole, and fails if it has more bytes than the given limit.
+pub type Files<'a> = &'a dyn Fn(&Path, usize) -> io::Result<Vec<u8>>;
 
 /// The table of a job that holds one for each of its sidecars.
 pub const SIDECARS: &str = "sidecars";
@@ -76,10 +90,17 @@ type Tables = Map<String, Value>;
 
 /// The tables of the jobs and of the volumes.
 fn parse(text: &str) -> Result<(Tables, Tables), Complaint> {
+    // The TOML reader would keep a carriage return in a multi-line string, such as a script.
+    let text = &unix_line_ends(text.trim_start_matches('\u{feff}'));
     let mut all: Map<String, Value> = if text.trim_start().starts_with('{') {
-        crate::decode::check_unique_keys(text)
-            .and_then(|()| serde_json::from_str(text))
-            .map_err(|error| bad(&error))?
+        crate::decode::check_unique_keys(text).and_then(|()| serde_json::from_str(text)).map_err(
+            |error| {
+                // A Marathon app or a manifest with a syntax error also arrives here.
+                Complaint::new("bad_file", "invalid JSON file")
+                    .because(error)
+                    .hint("correct the file at that position")
+            },
+        )?
     } else {
         toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -100,6 +121,7 @@ fn parse(text: &str) -> Result<(Tables, Tables), Complaint> {
 /// The service of a Marathon app definition. `None` if the text is something else.
 pub fn marathon_app(text: &str) -> Option<Result<build::Job, Complaint>> {
     use crate::frameworks::marathon;
+    let text = text.trim_start_matches('\u{feff}');
     let document = serde_json::from_str(text).ok().filter(marathon::is_app)?;
     let refused = |why: String| Complaint::new("bad_file", "invalid Marathon app").because(why);
     let unique = crate::decode::check_unique_keys(text).map_err(|error| refused(error.to_string()));

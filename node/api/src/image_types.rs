@@ -212,6 +212,9 @@ pub struct RemovedImages {
     pub on: Vec<RemovedOn>,
     /// Nodes that did not do it: name, and why.
     pub failed: Vec<(String, String)>,
+    /// The other nodes that have the image, if it was removed only from this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_on: Vec<String>,
 }
 
 /// What one node removed.

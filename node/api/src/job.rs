@@ -50,6 +50,7 @@ use self::resources::ResourceOptions;
 use self::restart::RestartWord;
 use self::rollout::RollOptions;
 use self::ship::Shipment;
+use crate::file::Files;
 use crate::times;
 use crate::types::Complaint;
 
@@ -143,8 +144,7 @@ pub struct Outside<'a> {
     pub made_up: &'a str,
     /// The value that a variable has here.
     pub variable: &'a dyn Fn(&str) -> Option<String>,
-    /// What is in a file, up to [`listed::FILE_BYTES_MAX`] and a byte.
-    pub file: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
+    pub file: Files<'a>,
 }
 
 /// Where a keyboard goes.
@@ -354,7 +354,7 @@ impl Outside<'_> {
     pub const NONE: Self = Outside {
         made_up: "",
         variable: &|_| None,
-        file: &|_| Err(io::ErrorKind::Unsupported.into()),
+        file: &|_, _| Err(io::ErrorKind::Unsupported.into()),
     };
 }
 

@@ -102,9 +102,12 @@ pub struct RemovalQuery {
     /// What becomes of those whom it admitted; has to be said where there are some.
     #[schemars(with = "Option<String>")]
     pub grants: Option<Grants>,
-    /// Although tasks run there.
+    /// Although tasks run there. Implies `accept_loss`.
     #[serde(default)]
     pub force: bool,
+    /// Although it has the only copy of a volume.
+    #[serde(default)]
+    pub accept_loss: bool,
 }
 
 /// Its answer.

@@ -51,6 +51,9 @@ pub struct RemoveQuery {
     /// How long to wait until no member has a task of it any more.
     #[serde(default)]
     pub wait_s: u64,
+    /// Also delete its anonymous volumes.
+    #[serde(default)]
+    pub volumes: bool,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -117,13 +120,16 @@ pub struct Named {
     pub name: String,
 }
 
-/// What to remove, on all nodes.
+/// What to remove.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub struct RemoveImageQuery {
     pub name: String,
     #[serde(default)]
     pub force: bool,
-    /// Whatever image the name stands for on each node.
+    /// On every node instead of this one.
+    #[serde(default)]
+    pub all_nodes: bool,
+    /// On every node, whatever image the name stands for there.
     #[serde(default)]
     pub all_versions: bool,
 }
@@ -140,6 +146,9 @@ pub struct Prune {
     /// Named ones too.
     #[serde(default)]
     pub all: bool,
+    /// On every node instead of this one.
+    #[serde(default)]
+    pub all_nodes: bool,
     /// Only those that no task ran from for so many seconds.
     pub unused_s: Option<u64>,
 }

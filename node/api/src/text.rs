@@ -15,6 +15,11 @@ pub fn segment(reference: &str) -> String {
     if encoded.bytes().all(|byte| byte == b'.') { encoded.replace('.', "%2E") } else { encoded }
 }
 
+/// The text with `\n` for every line end, whichever system saved it.
+pub fn unix_line_ends(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
 /// How many letters may differ between what was typed and what is proposed.
 pub const TYPOS_MAX: usize = 2;
 

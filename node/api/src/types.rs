@@ -90,6 +90,10 @@ pub enum Durable {
     NotReplicated,
 }
 
+/// Rises when a request changes its meaning. From 1 on, a removal needs a parameter to delete
+/// anonymous volumes, and a prune to include named volumes or other nodes.
+pub const API_REVISION: u32 = 1;
+
 /// `GET /v1/status`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
@@ -103,6 +107,9 @@ pub struct Status {
     pub cluster: ClusterId,
     /// Its program's version.
     pub version: String,
+    /// Rises when a request changes its meaning.
+    #[serde(default)]
+    pub api_revision: u32,
     /// Its process.
     pub pid: u32,
     /// When it started.

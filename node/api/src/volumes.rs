@@ -84,6 +84,12 @@ pub struct PruneVolumesQuery {
     /// Delete the volumes instead of only listing them.
     #[serde(default)]
     pub force: bool,
+    /// Include named volumes.
+    #[serde(default)]
+    pub all: bool,
+    /// Include volumes that have data on other nodes.
+    #[serde(default)]
+    pub all_nodes: bool,
 }
 
 /// The volumes that a request changed or removed.
@@ -105,6 +111,19 @@ pub fn given_up_with(node: gossip_core::id::NodeId, all: &[VolumeView]) -> Vec<S
         !volume.cache && volume.copies.iter().any(is_there) && !volume.copies.iter().any(takes_over)
     });
     there.map(VolumeView::reference).collect()
+}
+
+/// Refuses the removal of a node that would give up these volumes.
+pub fn unaccepted_loss(node: &str, volumes: Vec<String>) -> Complaint {
+    Complaint::new("node_has_volumes", format!("{node} was not removed"))
+        .because(format!(
+            "tasks would start without the data of {}",
+            crate::text::few(volumes).join(", ")
+        ))
+        .hint(format!(
+            "`starling node drain {node} --move-volumes` moves them; if it is dead, \
+             `starling node replace {node}` restores them; --force gives them up"
+        ))
 }
 
 /// Splits `NAME` or `NAMESPACE/NAME`.

@@ -439,7 +439,7 @@ pub struct Launch {
     pub namespace: String,
     /// The job that owns its containers' storage: its own, or the one that `start` continued.
     pub origin: JobId,
-    /// How often `restart` or `update --force` replaced the job's replicas.
+    /// How often the job's replicas were recreated, as by `update --force`.
     pub forced_updates: u32,
     /// Whether it is to end as [`TaskEnd::Stopped`] if it is told to before it has by itself.
     pub is_batch: bool,

@@ -36,6 +36,7 @@ use crate::cluster::Cluster;
 use crate::cluster::verdicts::Judged;
 use crate::fetch::Fetching;
 use crate::leases::Leases;
+use crate::policy::volumes::host_paths;
 use crate::policy::{placer, volumes};
 use crate::scheduler::Scheduler;
 use crate::worker::allocation::{STUCK_AFTER, has_recovered};
@@ -499,11 +500,12 @@ impl View<'_> {
             } else {
                 ""
             };
-            view.detail = match volumes::required_home(self.cluster, slot) {
+            let other = || match volumes::required_home(self.cluster, slot) {
                 Some(home) if home == node => volumes::wait_reason(self.cluster, slot, &home),
                 _ if !self.cluster.is_lost(&node) => "its volume has failed over".to_owned(),
                 _ => format!("{} is unreachable{waits}", view.node_name),
             };
+            view.detail = host_paths::wait_reason(self.cluster, slot).unwrap_or_else(other);
             view.health = None;
         }
         view

@@ -1,14 +1,17 @@
 //! The primary's copy, or a snapshot of it, as a block device.
 //!
 //! Without a lease, an export's requests wait. It fails for good once the volume has another primary or
-//! is closed, because its file system has then lost a write. A damaged block fails only its own reads.
+//! is closed, because its file system has then lost a write. A damaged block fails only its own reads
+//! and partial writes, until it is repaired or overwritten whole.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::Volume;
 use crate::source::{Source, repair};
-use crate::storage::blocks::{BLOCK, BLOCK_BYTES, Block, REGION_BLOCKS, covering, split};
+use crate::storage::blocks::{
+    BLOCK, BLOCK_BYTES, Block, REGION_BLOCKS, covering, partly_covered, split,
+};
 use crate::storage::copy::beyond_end;
 use crate::storage::snapshot::{Snapshot, damaged_block};
 
@@ -74,12 +77,11 @@ impl Blocks for Export {
         self.source.volume().summary().size
     }
 
-    /// A block that is wrong in every reachable copy is returned as a plain disk would return it.
     async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.await_lease().await?;
         let blocks = repair::read(&self.source, covering(offset, length)).await?;
         self.await_lease().await?;
-        match blocks.iter().find(|block| block.is_lost() && !block.is_intact()) {
+        match blocks.iter().find(|block| !block.is_intact()) {
             Some(block) => Err(damaged_block(block.number)),
             None => {
                 Ok(trim(Vec::from_iter(blocks.iter().map(Block::content)).concat(), offset, length))
@@ -89,9 +91,8 @@ impl Blocks for Export {
 
     async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.await_lease().await?;
-        if !is_aligned(offset, bytes.len() as u64) {
-            // The rest of a block gets a new checksum too, so it must be right.
-            repair::read(&self.source, covering(offset, bytes.len())).await?;
+        for number in partly_covered(offset, bytes.len()) {
+            repair::read(&self.source, number..number + 1).await?;
         }
         self.source.write(self.number, offset, bytes).await
     }

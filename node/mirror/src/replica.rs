@@ -134,7 +134,7 @@ impl Session {
         let (Frame { kind, number, bytes }, volume) = (frame, &self.writer.volume);
         let bare = |number| Some((number, Vec::new()));
         Ok(match kind {
-            Kind::Write => copy.write(number, bytes).await.map(|_| None)?,
+            Kind::Write => copy.write(number, bytes).await.map(|()| None)?,
             Kind::Discard => {
                 let end = to_words(bytes).pop().ok_or_else(|| invalid("a discard has no end"))?;
                 copy.discard(number..end).await.map(|_| None)?

@@ -83,8 +83,11 @@ impl Source {
 
     pub(crate) async fn write(&self, export: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut stream = self.begin_write(export).await?;
-        let (number, bytes) =
-            self.volume().check(self.writer.lock().await?.write(offset, bytes).await)?;
+        let mut copy = self.writer.lock().await?;
+        // A refused write has changed nothing, so the volume stays open.
+        let (number, bytes) = copy.extend(offset, bytes).await?;
+        self.volume().check(copy.write(number, &bytes).await)?;
+        drop(copy);
         stream.broadcast(Frame { kind: Kind::Write, number, bytes: &bytes }).await;
         Ok(())
     }

@@ -18,6 +18,7 @@ use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::BODY_BYTES_MAX;
 use starling_agent::service::Principal;
 use starling_api::decode::value_count::{self, FILE_VALUES_MAX, VALUES_MAX};
+use starling_api::file::REQUEST_BYTES_MAX;
 use starling_api::frameworks::mesos;
 use starling_api::frameworks::mesos::proto::{Encoding, Message, count_values, pieces};
 use starling_api::types::Complaint;
@@ -62,7 +63,7 @@ impl Limit {
         Self { bytes: 3 << 20, count: value_count::of_kubernetes, ..Self::OBJECT };
     pub(crate) const KUBERNETES_YAML: Self = Self { count: count_yaml, ..Self::KUBERNETES };
     pub(crate) const FILE: Self = Self {
-        bytes: 16 << 20,
+        bytes: REQUEST_BYTES_MAX,
         values: FILE_VALUES_MAX,
         count: value_count::of_apply_request,
         ..Self::OBJECT

@@ -300,6 +300,12 @@ async fn handle(
         headers: head.headers,
         body: Bytes::new(),
     };
+    // Docker Compose acts on all that it finds under its project's name.
+    let is_compose = call.is_from("compose/") || call.is_from("docker-compose/");
+    if let Some(project) = call.value("filters").filter(|_| is_compose).and_then(Filters::project) {
+        call.service.check_compose_client(&call.principal, &project).await?;
+        call.principal = call.principal.in_default_namespace();
+    }
     let upload = |body: Body| -> ByteStream {
         Box::pin(body.into_data_stream().map_err(std::io::Error::other))
     };

@@ -28,7 +28,7 @@ pub(super) enum Command {
             starling update web --replicas 5 -e LEVEL=debug --update-parallelism 2\n  \
             starling update web --image app:2 --canary 1")]
     Update(Box<update::UpdateArgs>),
-    /// Replace a service's replicas with a rolling update, like `update --force`
+    /// Replace a service's replicas with a rolling update, keeping their files
     #[command(
         hide = true,
         after_help = "Examples:\n  starling restart web\n  starling restart -d web worker"
@@ -222,11 +222,11 @@ pub(super) enum Command {
         #[arg(value_name = "JOB", required = true)]
         jobs: Vec<String>,
     },
-    /// Stop and remove jobs
+    /// Stop and remove jobs, keeping their volumes
     #[command(after_help = "Waits up to 30 seconds per job for its tasks to be removed.\n\n\
         Examples:\n  \
         starling rm web\n  \
-        starling rm train-1 train-2\n  \
+        starling rm -v db\n  \
         starling rm -d web")]
     Rm(stop::RmArgs),
     /// Load, pull, list, save and remove images

@@ -158,7 +158,11 @@ pub(crate) async fn run(
     };
     let deployment = match named {
         Some(named) => {
-            Deployment::of(&project, project::load(&project, named, out)?, client).await?
+            let mut loaded = project::load(&project, named, out)?;
+            // The flag can only mean a project that exists elsewhere.
+            loaded.has_stated_name |=
+                matches!(&command, ComposeCommand::Up(args) if args.move_home);
+            Deployment::of(&project, loaded, client).await?
         }
         None => Deployment::find(&project, client, out).await?,
     };

@@ -73,12 +73,12 @@ pub(crate) enum ImageCommand {
         starling image tag app app:stable\n  \
         starling image tag 3ab1f0 registry.local:5000/app:2")]
     Tag(TagArgs),
-    /// Remove or untag images on all nodes
+    /// Remove or untag images on this node
     #[command(after_help = "If a name refers to several images, specify one by id or\n\
         untag them all with --all-versions.\n\n\
         Examples:\n  \
         starling image rm app:1\n  \
-        starling image rm -f 3ab1f0\n  \
+        starling image rm --all-nodes -f 3ab1f0\n  \
         starling image rm --all-versions app:latest")]
     Rm(RmArgs),
     /// Show which nodes have an image
@@ -100,9 +100,9 @@ pub(crate) enum ImageCommand {
             starling image verify app:1\n  \
             starling --peer bay image verify")]
     Verify(VerifyArgs),
-    /// Remove unused, untagged images on all nodes
+    /// Remove unused, untagged images on this node
     #[command(after_help = "Examples:\n  starling image prune\n  \
-        starling image prune -a --unused 7d\n  starling image prune -af")]
+        starling image prune -a --unused 7d\n  starling image prune -af --all-nodes")]
     Prune(PruneArgs),
 }
 

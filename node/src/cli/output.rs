@@ -7,6 +7,7 @@
 //! `logs`, is passed on byte for byte, and that is not printed here.
 
 pub(crate) mod progress;
+pub(crate) mod prompt;
 pub(crate) mod table;
 
 use std::fmt::Write as _;

@@ -1,12 +1,14 @@
 //! Reads a release from a directory or an HTTPS address.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use gossip_core::upgrade::SignedManifest;
+use runtime::input;
 use sha2::{Digest, Sha256};
+use starling_api::file::FILE_BYTES_MAX;
 use starling_api::remote::{Manifest, ReleaseFile, parse_key};
 use tempfile::TempDir;
 
@@ -17,7 +19,8 @@ pub(crate) type Error = Box<dyn std::error::Error>;
 
 /// Takes a public key, or the path of its file.
 pub(crate) fn read_key(text: &str) -> Result<String, String> {
-    parse_key(text).or_else(|| parse_key(&fs::read_to_string(text).ok()?)).ok_or_else(|| {
+    let in_file = || parse_key(&input::read_text_file(text.as_ref(), FILE_BYTES_MAX).ok()?);
+    parse_key(text).or_else(in_file).ok_or_else(|| {
         "--release-key is neither a minisign public key nor a file with one".to_owned()
     })
 }
@@ -74,7 +77,7 @@ impl Source {
         }
     }
 
-    /// Returns the file's path on this machine. A download ends after `limit` bytes.
+    /// Returns the file's path on this machine. A download of more than `limit` bytes fails.
     fn fetch(&self, name: &str, limit: u64) -> Result<PathBuf, Error> {
         let (url, path) = match self {
             Self::Directory(directory) => return Ok(directory.join(name)),
@@ -85,15 +88,19 @@ impl Source {
         let request = crate::fetcher::http_client(None).get(url).config().https_only(true);
         let request = request.timeout_connect(ANSWER_WITHIN).timeout_global(DOWNLOAD_WITHIN);
         let body = request.build().call()?.into_body().into_reader();
-        io::copy(&mut body.take(limit), &mut File::create(&path)?)?;
+        if io::copy(&mut body.take(limit.saturating_add(1)), &mut File::create(&path)?)? > limit {
+            return Err(
+                format!("it has more than {limit} bytes; check the release's address").into()
+            );
+        }
         Ok(path)
     }
 
     fn text(&self, name: &str) -> Result<String, Error> {
         let read = || {
-            Ok(io::read_to_string(
-                File::open(self.fetch(name, Manifest::BYTES_MAX)?)?.take(Manifest::BYTES_MAX),
-            )?)
+            // The signature covers the exact bytes, so they are not decoded.
+            let path = self.fetch(name, Manifest::BYTES_MAX)?;
+            Ok(String::from_utf8(input::read_file(&path, Manifest::BYTES_MAX.try_into()?)?)?)
         };
         read().map_err(|error: Error| format!("{name}: {error}").into())
     }

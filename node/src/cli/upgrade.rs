@@ -13,8 +13,8 @@ use starling_api::types::upgrade::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::cluster::node::is_confirmed;
 use super::errors::Failed;
+use super::output::prompt::is_confirmed;
 use super::output::table::Table;
 use super::output::{Format, Output};
 use super::release::Source;

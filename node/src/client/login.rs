@@ -17,7 +17,7 @@ use starling_api::types::Complaint;
 use super::endpoint::Endpoints;
 
 /// The largest file that is looked at.
-const FILE_BYTES_MAX: u64 = 256 * 1024;
+const FILE_BYTES_MAX: usize = 256 * 1024;
 
 /// An operator's way into one cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,11 +76,8 @@ impl Context {
                 .because(format!("{}: {why}", path.display()))
                 .hint("`starling invite --operator` on a member, then `starling login TOKEN` here")
         };
-        let length = fs::metadata(path).map_err(|e| failed(e.to_string()))?.len();
-        if length > FILE_BYTES_MAX {
-            return Err(failed(format!("invalid login file ({length} bytes)")));
-        }
-        let bytes = fs::read(path).map_err(|e| failed(e.to_string()))?;
+        let bytes =
+            runtime::input::read_file(path, FILE_BYTES_MAX).map_err(|e| failed(e.to_string()))?;
         serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))
     }
 

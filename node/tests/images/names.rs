@@ -60,21 +60,22 @@ fn a_name_of_several_images_is_the_hosts_own_and_the_others_are_told() {
 #[test]
 fn a_name_of_several_images_is_removed_only_from_those_that_are_meant() {
     let (founder, other, first, second) = two_of_one_name();
-    let told = founder.run(&["image", "rm", "app:1"]);
+    let told = founder.run(&["image", "rm", "--all-nodes", "app:1"]);
     assert_eq!(told.code, 1, "{told:?}");
     for words in [
         "app:1 matches several images",
         &format!("{} on h1", &first[..12]),
         &format!("{} on h2", &second[..12]),
-        "starling image rm ID",
+        "starling image rm --all-nodes ID",
         "--all-versions",
     ] {
         assert!(told.err.contains(words), "no {words:?} in {told:?}");
     }
-    let forced = founder.run(&["rmi", "-f", "app:1"]);
+    let forced = founder.run(&["rmi", "--all-nodes", "-f", "app:1"]);
     assert!(forced.code == 1 && forced.err.contains("several images"), "{forced:?}");
     assert_eq!(founder.run(&["-q", "image", "ls"]).ok().lines().count(), 2, "both are there");
-    founder.run(&["image", "rm", &second]).ok();
+    assert_eq!(founder.run(&["image", "rm", &second]).code, 1, "only h2 has it");
+    founder.run(&["image", "rm", "--all-nodes", &second]).ok();
     assert!(places(&other, "app:1").iter().all(|(node, _)| node == "h1"));
     // A name that moves on one host only, which that host says.
     let (archive, spare) =
@@ -89,6 +90,17 @@ fn a_name_of_several_images_is_removed_only_from_those_that_are_meant() {
     let told = founder.run(&["image", "rm", "--all-versions", "app:1"]).ok();
     assert!(told.contains("h1: untagged app:1") && told.contains("h2: untagged app:1"), "{told}");
     assert_eq!(founder.run(&["-q", "image", "ls"]).ok(), format!("{}\n", &spare[..12]));
+}
+
+#[test]
+fn rm_and_prune_spare_other_nodes_by_default() {
+    for words in ["image rm app:1", "image prune -af"] {
+        let (founder, other, _, second) = two_of_one_name();
+        founder.line(words).ok();
+        assert_eq!(other.line("-q image ls").ok(), format!("{}\n", &second[..12]), "{words}");
+        founder.line(&format!("{words} --all-nodes")).ok();
+        assert_eq!(other.line("-q image ls").ok(), "", "{words}");
+    }
 }
 
 #[test]

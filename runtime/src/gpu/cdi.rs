@@ -5,8 +5,8 @@
 //! own is one GPU. A file that cannot be read is named and left out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use super::{Gpu, Gpus};
 const FILES_MAX: usize = 64;
 
 /// The largest file: one of eight GPUs has 40 KiB.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// How many words a file may add by naming earlier ones again.
 const REPEATED_MAX: usize = 100_000;
@@ -114,12 +114,8 @@ fn read(path: &Path) -> Result<Spec, String> {
     if !found.is_file() {
         return Err("it is not a file".to_owned());
     }
-    let mut text = String::new();
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
-    }
+    let text =
+        crate::input::read_text_file(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     let spec: Result<Spec, String> = if path.extension().is_some_and(|kind| kind == "json") {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     } else {

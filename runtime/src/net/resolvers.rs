@@ -3,14 +3,14 @@
 //! A resolver on the host's loopback is unreachable from there, so its upstream servers are
 //! used. There is no fallback to a public resolver, which would leak internal names.
 
-use std::fs::{self, File};
-use std::io::Read as _;
+use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::files::{
     RESOLV_CONF, UPSTREAM_RESOLV_CONF, has_reachable_server, has_server, resolv_conf,
 };
+use crate::input::{self, Text};
 use crate::names::Names;
 
 /// Where systemd-resolved, NetworkManager and dnsmasq list their upstream servers.
@@ -19,7 +19,8 @@ const UPSTREAM_FILES: [&str; 3] =
 const DNSMASQ_CONF: &str = "/etc/dnsmasq.conf";
 const DNSMASQ_DIR: &str = "/etc/dnsmasq.d";
 const DNSMASQ_FILES_MAX: usize = 64;
-const FILE_BYTES_MAX: u64 = 64 << 10;
+/// A configuration of dnsmasq may list many blocked names.
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The resolv.conf of a container on the bridge.
 pub fn bridge_resolv_conf(names: &Names) -> String {
@@ -80,11 +81,8 @@ pub fn dnsmasq_servers(config: &str, read_file: impl Fn(&str) -> String) -> Stri
 
 /// A missing or unreadable file lists no servers.
 fn read(path: impl AsRef<Path>) -> String {
-    let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-        Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(_) => String::new(),
-    }
+    let bytes = input::read_file(path.as_ref(), FILE_BYTES_MAX).unwrap_or_default();
+    Text::decode(&bytes).lossy().to_owned()
 }
 
 #[cfg(test)]

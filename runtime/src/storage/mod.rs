@@ -101,6 +101,18 @@ pub(crate) fn volume_owners(runtime: &Path) -> io::Result<BTreeSet<String>> {
     Ok(owned(&runtime.join(VOLUMES))?.map(|(owner, _)| owner).collect())
 }
 
+/// The owners that have a writable layer. Blocks.
+pub(crate) fn layer_owners(runtime: &Path) -> io::Result<BTreeSet<String>> {
+    Ok(owned(&runtime.join(LAYERS))?.map(|(owner, _)| owner).collect())
+}
+
+/// Deletes the writable layers of these owners, and none of their volumes. Blocks.
+pub(crate) fn remove_layers(caller: &Caller, owners: &BTreeSet<String>) -> io::Result<()> {
+    let mut theirs =
+        owned(&caller.path().join(LAYERS))?.filter(|(owner, _)| owners.contains(owner));
+    theirs.try_for_each(|(_, path)| discard(caller, &path))
+}
+
 /// The owners that have storage. Blocks.
 pub(crate) fn owners(runtime: &Path) -> io::Result<BTreeSet<String>> {
     Ok(all(runtime)?.map(|(owner, _)| owner).collect())

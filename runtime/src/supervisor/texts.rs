@@ -8,7 +8,7 @@
 //! Invariant: the host's own files are read, bounded, and never shown themselves.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -16,6 +16,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::container::{Container, Network};
+use crate::input::{self, Text};
 use crate::launch::TaskId;
 use crate::net::{self, RESOLV_CONF};
 use crate::order;
@@ -24,8 +25,8 @@ use crate::spare;
 /// Where they lie in a task's directory.
 pub(crate) const ETC: &str = "etc";
 
-/// The most that is read of a host's file.
-const TEXT_BYTES: u64 = 64 << 10;
+/// The largest file of a host. Its `/etc/hosts` may list many blocked names.
+const TEXT_BYTES_MAX: usize = 16 << 20;
 
 /// Makes the files of a container; `tasks` is where the others are.
 pub(super) fn make(
@@ -35,7 +36,6 @@ pub(super) fn make(
     container: &Container,
 ) -> io::Result<()> {
     let hostname = container.hostname.as_deref().unwrap_or(id.as_str());
-    let host = |path: &str| read(path).unwrap_or_default();
     let names = &container.names;
     let own = names.hosts(Ipv4Addr::LOCALHOST.into());
     let (hosts, resolv) = match &container.network {
@@ -45,8 +45,8 @@ pub(super) fn make(
             None => return Ok(()),
         },
         Network::Host => {
-            let resolv = net::chosen(&host(RESOLV_CONF), names);
-            (net::host_network_hosts(host("/etc/hosts"), hostname, &own), resolv)
+            let resolv = net::chosen(&host_file(RESOLV_CONF)?, names);
+            (net::host_network_hosts(host_file("/etc/hosts")?, hostname, &own), resolv)
         }
         Network::Bridge { .. } if container.overlay.is_some_and(|it| it.resolves) => {
             let resolv = net::bridge_resolv_conf(names);
@@ -91,12 +91,16 @@ fn shared(tasks: &OwnedFd, other: &TaskId) -> io::Result<Option<(String, String)
     Ok(Some((text("hosts")?, text("resolv.conf")?)))
 }
 
-fn read(path: &str) -> io::Result<String> {
-    text_of(File::open(path)?)
+/// A file that cannot be read is empty, but one that is too large fails the start.
+fn host_file(path: &str) -> io::Result<String> {
+    match File::open(path).and_then(text_of) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            Err(io::Error::new(error.kind(), format!("{path}: {error}")))
+        }
+        text => Ok(text.unwrap_or_default()),
+    }
 }
 
 fn text_of(file: File) -> io::Result<String> {
-    let mut text = String::new();
-    file.take(TEXT_BYTES).read_to_string(&mut text)?;
-    Ok(text)
+    Ok(Text::decode(&input::read(file, TEXT_BYTES_MAX)?).lossy().to_owned())
 }

@@ -10,13 +10,14 @@
 //! leaves nothing, and what was to be replaced by it stays.
 
 use std::io::Read;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 use super::archive::{Archive, Entry, Kind};
 use super::error::{Flaw, Stop, UnpackError, printable};
+use super::extended::ACLS;
 use super::marks::{self, Mark};
 use super::path::EntryPath;
 use super::tree::{Tree, look};
@@ -64,6 +65,9 @@ impl<'a> Applier<'a> {
         archive: &mut Archive<R>,
     ) -> Result<(), UnpackError> {
         self.done.dropped_attributes += entry.dropped;
+        if self.options.form != Form::Volume {
+            self.done.dropped_attributes += entry.acls.attributes.len() as u64;
+        }
         self.make(entry, archive).map_err(|stop| match stop {
             Stop::Whole(error) => error,
             Stop::Flaw(flaw) => {
@@ -241,6 +245,12 @@ impl<'a> Applier<'a> {
         // The kernel took the umask off. It is a fifo that we made: no link to follow.
         let (parent, name) = path.split().ok_or(Flaw::NoName)?;
         let here = self.tree.parent(parent)?;
+        if self.options.form == Form::Volume {
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let fifo = rustix::fs::openat(&here.dir, name, flags, Mode::empty())
+                .map_err(Flaw::in_step("open the fifo"))?;
+            set_acls(fifo.as_fd(), entry)?;
+        }
         rustix::fs::chmodat(&here.dir, name, mode, AtFlags::empty())
             .map_err(Flaw::in_step("set the mode"))
     }
@@ -314,6 +324,9 @@ impl<'a> Applier<'a> {
     fn dress(&mut self, file: BorrowedFd, entry: &Entry, mode: u32) -> Result<(), Flaw> {
         let given = matches!(self.options.owners, Owners::Given { .. });
         let mode = if given { mode & PERMISSIONS } else { mode };
+        if self.options.form == Form::Volume {
+            set_acls(file, entry)?;
+        }
         rustix::fs::fchmod(file, Mode::from_raw_mode(mode))
             .map_err(Flaw::in_step("set the mode"))?;
         let attributes = if given { &[][..] } else { &entry.attributes };
@@ -358,4 +371,24 @@ fn times(entry: &Entry) -> Timestamps {
     let (seconds, nanos) = entry.mtime;
     let time = Timespec { tv_sec: seconds, tv_nsec: nanos.into() };
     Timestamps { last_access: time, last_modification: time }
+}
+
+/// Replaces the ACLs that a file has inherited from its directory with those of its entry. Without
+/// its ACL, the file's group would get the permissions of the ACL's mask, so a failure is an error.
+fn set_acls(file: BorrowedFd, entry: &Entry) -> Result<(), Flaw> {
+    if entry.acls.has_text && entry.acls.attributes.is_empty() {
+        return Err(Flaw::TextAcl);
+    }
+    // The calls that take a descriptor refuse one that was opened with `O_PATH`.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    for name in ACLS {
+        match rustix::fs::removexattr(&path, name) {
+            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
+            Err(source) => return Err(Flaw::System { action: "remove an inherited ACL", source }),
+        }
+    }
+    entry.acls.attributes.iter().try_for_each(|(name, value)| {
+        rustix::fs::setxattr(&path, name.as_slice(), value, XattrFlags::empty())
+            .map_err(Flaw::in_step("set an ACL"))
+    })
 }

@@ -9,7 +9,7 @@ use std::io::Read;
 
 use super::Bounds;
 use super::error::{Flaw, Stop, UnpackError, printable};
-use super::extended::Extended;
+use super::extended::{Acls, Extended};
 use super::header::{BLOCK, Header};
 use super::recipe::Recorder;
 use super::stream::Stream;
@@ -46,6 +46,7 @@ pub(super) struct Entry {
     pub(super) mtime: (i64, u32),
     /// Attributes to set.
     pub(super) attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(super) acls: Acls,
     /// Attributes that were refused.
     pub(super) dropped: u64,
 }
@@ -237,6 +238,7 @@ impl<R: Read> Archive<R> {
                 None => (header.mtime()?, 0),
             },
             attributes: std::mem::take(&mut extended.attributes),
+            acls: std::mem::take(&mut extended.acls),
             dropped: extended.dropped,
         })
     }

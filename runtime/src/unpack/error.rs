@@ -111,6 +111,9 @@ pub enum Flaw {
         /// Which one.
         field: &'static str,
     },
+    /// An entry of a volume whose ACL is only in the text form of `tar --acls`.
+    #[error("has an ACL in text form; make the archive with --xattrs instead of --acls")]
+    TextAcl,
     /// Extended header whose records do not parse.
     #[error("has a malformed extended header")]
     Extended,

@@ -7,9 +7,12 @@
 //! Attributes are sorted here, on the way in: `security.capability` and `user.*`
 //! are kept, except `user.overlay.*`, with which a layer could forge the marks
 //! that we make ourselves. Everything else, `trusted.*` above all, is dropped
-//! and counted.
+//! and counted. ACLs are set apart, because only a volume keeps them.
 
 use super::error::Flaw;
+
+/// The attributes in which Linux stores ACLs.
+pub(super) const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 /// What extended headers say about the next entry.
 #[derive(Debug, Default)]
@@ -23,9 +26,19 @@ pub(super) struct Extended {
     pub(super) mtime: Option<(i64, u32)>,
     /// Attributes to set, in the order given; of equal names the last counts.
     pub(super) attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(super) acls: Acls,
     /// Attributes not to set.
     pub(super) dropped: u64,
     pub(super) sparse: bool,
+}
+
+/// The ACLs of an entry.
+#[derive(Debug, Default)]
+pub(super) struct Acls {
+    /// The names and values of their attributes.
+    pub(super) attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Whether it has the text form of `tar --acls`, which may name users of another host.
+    pub(super) has_text: bool,
 }
 
 impl Extended {
@@ -61,10 +74,14 @@ impl Extended {
                 let time = given.map(|value| time(value).ok_or(Flaw::Number { field: "mtime" }));
                 self.mtime = time.transpose()?;
             }
+            b"SCHILY.acl.access" | b"SCHILY.acl.default" => self.acls.has_text |= given.is_some(),
             _ => match key.strip_prefix(b"SCHILY.xattr.") {
                 Some(name) if name.contains(&0) => return Err(Flaw::Zero),
                 Some(name) if is_kept(name) => {
                     self.attributes.push((name.to_vec(), value.to_vec()));
+                }
+                Some(name) if ACLS.iter().any(|acl| acl.as_bytes() == name) => {
+                    self.acls.attributes.push((name.to_vec(), value.to_vec()));
                 }
                 Some(_) => self.dropped += 1,
                 None if key.starts_with(b"LIBARCHIVE.xattr.") => self.dropped += 1,

@@ -2,8 +2,11 @@
 //!
 //! The [`History`] has each file as it was last delivered. A file is sent if the checkout's differs from
 //! that, and is written only if the volume's does not. Nothing is ever deleted.
+//!
+//! Invariant: only an overwrite replaces a file that a task may have written, or adds to its directory.
 
 mod apply;
+mod list;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -19,13 +22,24 @@ use rustix::fs::{FileType, OFlags, Stat};
 use serde::{Deserialize, Serialize};
 
 pub use self::apply::{Report, apply};
+pub use self::list::reencode_list;
+use self::list::{Action, Edit, Edits};
 pub use self::scan::Scan;
 use super::{subtree, tree};
 
-/// For one mount.
-pub const FILES_MAX: usize = 100_000;
-const LIST_BYTES_MAX: u64 = 64 << 20;
+/// The history does not list the files of a larger copy.
+const CAPTURED_MAX: usize = 100_000;
+/// For one delivery, and for a history. Both are held in memory.
+const FILES_MAX: usize = 250_000;
+const PATH_BYTES_MAX: usize = 32 << 20;
 const FORMER_MAX: usize = 8;
+const ALWAYS_READ_BYTES: u64 = 64 << 10;
+
+fn too_large(what: &str) -> io::Error {
+    let why =
+        format!("{what} more than {FILES_MAX} files, or {} MiB of names", PATH_BYTES_MAX >> 20);
+    io::Error::new(io::ErrorKind::FileTooLarge, why)
+}
 
 /// One state of a file, a directory or a link.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -51,6 +65,16 @@ impl Version {
             size: stat.st_size.cast_unsigned(),
             modified: stat.st_mtime,
         })
+    }
+
+    /// The same, but a large file that looks like the `known` version is not read again.
+    fn read_since(known: Option<Self>, handle: &OwnedFd, stat: &Stat) -> io::Result<Self> {
+        let is_same = |old: &Self| {
+            old.size > ALWAYS_READ_BYTES
+                && (old.mode, old.size, old.modified)
+                    == (stat.st_mode, stat.st_size.cast_unsigned(), stat.st_mtime)
+        };
+        known.filter(is_same).map_or_else(|| Self::read(handle, stat), Ok)
     }
 
     fn kind(self) -> FileType {
@@ -98,6 +122,17 @@ struct Delivered {
     /// It was copied from a directory in use, so a task may have written it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_be_data: bool,
+    /// Another checkout has been compared with that copy, and `version` is that checkout's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_compared: bool,
+}
+
+impl Delivered {
+    /// Whether only an overwrite may replace it by this version. One that is older than the first which
+    /// the volume got comes from a backup.
+    fn is_protected_from(&self, new: Version) -> bool {
+        self.may_be_data || (self.former.is_empty() && new.modified < self.version.modified)
+    }
 }
 
 /// What a volume has received. Its paths are relative to the volume.
@@ -107,8 +142,10 @@ pub struct History {
     files: BTreeMap<String, Delivered>,
     /// The next delivery only records the checkout's files below these.
     unknown: BTreeSet<String>,
-    /// These have too many files.
+    /// These have too many files to list. An edit there is a file that has changed since `copied_at`.
     untracked: BTreeSet<String>,
+    /// For each untracked path, in milliseconds.
+    copied_at: BTreeMap<String, i64>,
 }
 
 impl History {
@@ -116,6 +153,27 @@ impl History {
         self.files.retain(|path, _| !is_cleared(path));
         self.unknown.retain(|path| !is_cleared(path));
         self.untracked.retain(|path| !is_cleared(path));
+        self.copied_at.retain(|path, _| !is_cleared(path));
+    }
+
+    /// Supplies the time of each copy for which a stored history has none.
+    pub fn complete(&mut self, saved_at_ms: i64) {
+        for top in &self.untracked {
+            self.copied_at.entry(top.clone()).or_insert(saved_at_ms);
+        }
+    }
+
+    /// When the volume last got this path.
+    fn received_at(&self, path: &str) -> Option<i64> {
+        let copied = || self.copied_at.iter().rfind(|(top, _)| is_within(path, top));
+        self.files.get(path).map(|old| old.at).or_else(|| Some(*copied()?.1))
+    }
+
+    fn has_capacity_for<'a>(&'a self, paths: impl Iterator<Item = &'a String>) -> bool {
+        let all = self.files.keys().chain(paths.filter(|path| !self.files.contains_key(*path)));
+        let (count, bytes) =
+            all.fold((0, 0), |(count, bytes), path| (count + 1, bytes + path.len()));
+        count == self.files.len() || (count <= FILES_MAX && bytes <= PATH_BYTES_MAX)
     }
 
     /// Notes that it is not known which of the files below `top` came from a checkout.
@@ -140,7 +198,12 @@ impl History {
         self.clear(|path| is_within(path, top) && !kept.iter().any(|inner| is_within(path, inner)));
         let (at, mut left) = (now_ms(), Vec::new());
         match subtree::measure(root, top)? {
-            Some(size) if size.entries > FILES_MAX => _ = self.untracked.insert(top.to_owned()),
+            Some(size)
+                if size.entries > CAPTURED_MAX || size.entries + self.files.len() > FILES_MAX =>
+            {
+                self.untracked.insert(top.to_owned());
+                self.copied_at.insert(top.to_owned(), at);
+            }
             size => left.extend(size.map(|_| top.to_owned())),
         }
         while let Some(path) = left.pop() {
@@ -160,66 +223,21 @@ impl History {
                     at,
                     former: Vec::new(),
                     may_be_data: author != Some(stat.st_uid),
+                    is_compared: false,
                 },
             );
         }
         Ok(())
     }
 
-    fn record(&mut self, path: String, version: Version, at: i64) {
-        let old = self.files.remove(&path).into_iter();
-        let former = old.flat_map(|old| [old.version.hash].into_iter().chain(old.former));
+    fn record(&mut self, path: String, Edit { version, action, .. }: Edit, at: i64) {
+        let old = self.files.remove(&path);
+        let may_be_data =
+            action != Action::Overwrite && old.as_ref().is_some_and(|old| old.may_be_data);
+        let former =
+            old.into_iter().flat_map(|old| [old.version.hash].into_iter().chain(old.former));
         let former = former.filter(|hash| *hash != version.hash).take(FORMER_MAX).collect();
-        self.files.insert(path, Delivered { version, at, former, may_be_data: false });
-    }
-}
-
-/// The first entry of a delivery's tar archive. The contents of its files and links follow in order.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Edits {
-    at: i64,
-    /// The paths that containers mount.
-    mounts: BTreeSet<String>,
-    files: BTreeMap<String, Edit>,
-    /// Some of the paths that the checkout no longer has.
-    deleted: Vec<String>,
-}
-
-impl Edits {
-    fn read(input: impl Read, prefix: &str) -> io::Result<Self> {
-        let edits: Self = serde_json::from_reader(io::BufReader::new(input.take(LIST_BYTES_MAX)))?;
-        let is_plain = |path: &str| {
-            path.is_empty() || path.split('/').all(|name| !["", ".", ".."].contains(&name))
-        };
-        match edits.files.keys().find(|path| !path.starts_with(prefix) || !is_plain(path)) {
-            Some(path) => Err(io::Error::other(format!("{path:.200} is no path of a checkout"))),
-            None => Ok(edits),
-        }
-    }
-}
-
-/// Decodes the list of a delivery and encodes it again, for the fuzzer.
-pub fn reencode_list(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    Ok(serde_json::to_vec(&Edits::read(bytes, "")?)?)
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Edit {
-    version: Version,
-    owner: (u32, u32),
-    action: Action,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Action {
-    Record,
-    Write,
-    /// Even if a task has changed it.
-    Overwrite,
-}
-
-impl Edit {
-    fn has_content(&self) -> bool {
-        self.action != Action::Record && !self.version.kind().is_dir()
+        self.files
+            .insert(path, Delivered { version, at, former, may_be_data, is_compared: may_be_data });
     }
 }

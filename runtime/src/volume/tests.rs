@@ -156,3 +156,45 @@ fn a_sender_cannot_reach_outside_the_volume() {
         assert_eq!(fs::metadata(outside.join("file")).expect("it is still there").nlink(), 1);
     }
 }
+
+#[test]
+fn an_archive_keeps_acls_and_adds_none() {
+    use rustix::fs::{FileType, Mode, XattrFlags};
+
+    const NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+    // The owner, user 1234, the group, the mask and others, each with its permissions.
+    let entries = [(1_u16, 7_u16), (2, 6), (4, 0), (0x10, 6), (0x20, 0)].map(|(tag, allowed)| {
+        [&tag.to_le_bytes()[..], &allowed.to_le_bytes(), &1234_u32.to_le_bytes()].concat()
+    });
+    let acl = [2_u32.to_le_bytes().to_vec(), entries.concat()].concat();
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let at = |path: &str| from.path().join(path);
+    fs::create_dir_all(at("shared/plain")).expect("created");
+    for name in ["shared/granted", "shared/private"] {
+        fs::write(at(name), "text").expect("written");
+    }
+    for name in ["shared/granted-fifo", "shared/private-fifo"] {
+        rustix::fs::mknodat(rustix::fs::CWD, at(name), FileType::Fifo, Mode::RUSR, 0)
+            .expect("made");
+    }
+    for (path, name) in
+        [("shared", 0), ("shared", 1), ("shared/granted", 0), ("shared/granted-fifo", 0)]
+    {
+        rustix::fs::setxattr(at(path), NAMES[name], &acl, XattrFlags::empty()).expect("set");
+    }
+    let (source, target) = (File::open(&from).expect("open"), File::open(&to).expect("open"));
+    let mut archive = Vec::new();
+    super::export(source.as_fd(), &mut archive).expect("exported");
+    super::import(target.as_fd(), &archive[..]).expect("imported");
+    for path in ["", "plain", "granted", "private", "granted-fifo", "private-fifo"] {
+        let [old, new] = [&from, &to].map(|root| {
+            let path = root.path().join("shared").join(path);
+            let read = |name: &str| {
+                let mut value = [0; 64];
+                rustix::fs::getxattr(&path, name, &mut value[..]).ok().map(|_| value)
+            };
+            (NAMES.map(read), path.metadata().expect("it exists").mode())
+        });
+        assert_eq!(old, new, "{path}");
+    }
+}

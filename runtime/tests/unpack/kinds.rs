@@ -236,3 +236,16 @@ fn layer_owners_that_containers_cannot_map_become_nobody() {
     let owners = ["d", "f", "l"].map(|path| (stage.stat(path).uid(), stage.stat(path).gid()));
     assert_eq!(owners, [(65_534, 7), (65_535, 65_534), (65_534, 0)]);
 }
+
+#[test]
+fn a_volume_refuses_an_acl_that_it_cannot_set() {
+    let stage = Stage::new();
+    for record in ["SCHILY.acl.access", "SCHILY.xattr.system.posix_acl_access"] {
+        let tar = Tarball::new().pax(&[(record, b"user:alice:rw-")]).dir("d").end();
+        assert!(
+            stage.unpack(&tar[..], &options(runtime::unpack::Form::Volume)).is_err(),
+            "{record}"
+        );
+        assert!(stage.rootfs(&tar).is_ok());
+    }
+}

@@ -74,8 +74,12 @@ def _pod() -> dict[str, str]:
 # Requests of /v1/diff that are within the limits, and would expand to hundreds of MiB.
 EXPANDING: dict[str, object] = {
     "words": _compose(f"command: {'a ' * 100_000}", "*base", 70),
-    "extends": _compose(f"hostname: {'a' * 500_000}", "{extends: base}", 2000),
-    "compose-ports": _compose("ports: ['1-1000']", "*base", 2000),
+    "extends": _compose(f"hostname: {'a' * 500_000}", "{extends: base}", 999),
+    "compose-ports": _compose("ports: ['1-1000']", "*base", 999),
+    "passed-variables": {
+        **_compose("environment: [A]", "*base", 999),
+        "variables": {"A": "x" * 1_000_000},
+    },
     "ports": {"jobs": {"a": {"image": "a", "publish": ["1-65535"] * 2000}}},
     "variables": _pod(),
 }

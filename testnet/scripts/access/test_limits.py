@@ -224,7 +224,11 @@ def test_largest_valid_launches(lab: Lab, encoding: str, operations: int) -> Non
     framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
     tasks = oversized_tasks(TASKS_MAX, "x" * COMMAND_BYTES[encoding])
     groups = [tasks[start::operations] for start in range(operations)]
-    expect("statuses", client.post_concurrently(*launch_call(framework, encoding, groups)), {202})
+    statuses = client.post_concurrently(*launch_call(framework, encoding, groups))
+    expect("statuses", statuses - {403}, {202})
+    if 403 in statuses:
+        # The updates of all calls exceed what the agent queues for a subscriber that reads slowly.
+        wait_until("the subscription to end", lambda: framework.inbox.ended, REPLY_TIMEOUT)
 
 
 @pytest.mark.breadth

@@ -20,11 +20,16 @@ from ..volumes.steps import (
 from .repositories import Repository, install_rclone, install_recent_restic, install_sshd
 
 TIMEOUT = 300
+RETENTION = {"--keep-last", "--keep-daily", "--keep-weekly", "--keep-monthly"}
 Json = dict[str, Any]
 
 
 def configure(host: Host, repository: Repository, *flags: Arg, schedule: str = "off") -> None:
+    """Flags for the retention replace all of the old one."""
     options = [*repository.access, "--schedule", schedule, *flags]
+    kept = {str(flag).split("=")[0] for flag in flags} & RETENTION
+    if kept:
+        options += [f"{flag}=0" for flag in sorted(RETENTION - kept)]
     host.cli("backup", "configure", repository.url, *options)
 
 

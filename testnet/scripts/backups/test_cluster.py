@@ -34,6 +34,7 @@ from .repositories import s3_repository
 from .steps import SETUP, back_up, backup_ids, configure, install, new_volume, restore_cluster
 
 OWNER = 1234
+SYSTEM_PATH = "/usr/local/share"
 LARGEST_SECRET = Random(0).randbytes(1 << 20)
 THREE_HOSTS = replace(
     SETUP,
@@ -71,9 +72,10 @@ def start_jobs_with_data(cluster):
     start_service(cluster, "cached", "-v", "scratchpad:/data")
     write_rows(cluster, "cached", "cached")
 
-    outside = cluster.write("outside", {"rows": "old"})
-    start_service(cluster, "bound", "-v", f"{outside}:/data")
-    expect_rows(cluster, task="bound")
+    for name in ("bound", "excluded"):
+        outside = cluster.write(name, {"rows": "old"})
+        start_service(cluster, name, "-v", f"{outside}:/data")
+        expect_rows(cluster, task=name)
 
 
 def start_stateless_jobs(cluster):
@@ -137,12 +139,20 @@ def start_project(cluster):
     return project
 
 
-def start_project_outside_the_backup(cluster):
+def hide_system_path(host):
+    run(*host.prefix, "mount", "-t", "tmpfs", "tmpfs", SYSTEM_PATH)
+
+
+def start_project_in_a_system_path(cluster):
     n3 = cluster.hosts[2]
-    run(*n3.prefix, "mount", "-t", "tmpfs", "tmpfs", "/usr/local/share")
-    project = home_project(cluster, "system", n3)
-    project.define({"web": service(volumes=["/usr/local/share/app:/data"], restart="always")})
+    hide_system_path(n3)
+    project, names = home_project(cluster, "system", n3), ("free", "taken")
+    project.define(
+        {name: service(volumes=[f"{SYSTEM_PATH}/{name}:/data"], restart="always") for name in names}
+    )
     project.up()
+    for name in names:
+        write_rows(cluster, f"system-{name}", name)
 
 
 def start_project_that_only_reads(cluster):
@@ -174,14 +184,18 @@ def restored(starling):
             start_containers(cluster)
             start_kubernetes(cluster)
             project = start_project(cluster)
-            start_project_outside_the_backup(cluster)
+            start_project_in_a_system_path(cluster)
             leave_project_down(cluster)
             start_project_that_only_reads(cluster)
             uploads = snapshot(project.files / "uploads")
-            configure(cluster.first, repository)
+            configure(cluster.first, repository, f"--exclude={cluster.scratch}/excluded")
             backup = back_up(cluster.first)
             old_kubectl = cluster.kubectl()
             replace_hosts(cluster, 2)
+            (cluster.scratch / "bound/rows").unlink()
+            for host in cluster.hosts:
+                hide_system_path(host)
+                run(*host.prefix, "mkdir", "-p", f"{SYSTEM_PATH}/taken/own")
             report = restore_cluster(cluster.first, repository)
         except Failure as failure:
             failure.add_note(cluster.describe())
@@ -245,10 +259,14 @@ def test_scheduled_job(restored):
     assert restored.host.cli("dispatch", "report").stdout == "reported\n"
 
 
+def test_host_path_of_a_job(restored):
+    expect_rows(restored.cluster, task="bound")
+
+
 def test_job_whose_data_was_left_out_is_stopped(restored):
-    assert str(restored.cluster.scratch / "outside") in str(restored.backup["omitted"])
-    assert "bound" in str(restored.report["stopped"])
-    assert restored.host.running_on("bound") == []
+    assert str(restored.cluster.scratch / "excluded") in str(restored.backup["omitted"])
+    assert "excluded" in str(restored.report["stopped"])
+    assert restored.host.running_on("excluded") == []
 
 
 def test_cache_is_left_out_and_its_job_runs(restored):
@@ -297,9 +315,11 @@ def test_compose_directories(restored):
     assert (found.st_uid, stat.S_IMODE(found.st_mode)) == (OWNER, 0o700)
 
 
-def test_service_whose_system_path_was_left_out_is_stopped(restored):
-    assert "/usr/local/share/app" in str(restored.backup["omitted"])
-    assert "system-web" in restored.report["stopped"]
+def test_system_path_is_restored_unless_the_host_has_its_own(restored):
+    expect_rows(restored.cluster, "free", "system-free")
+    assert f"{SYSTEM_PATH}/taken" in restored.backup["directories"]
+    assert "system-taken" in restored.report["stopped"]
+    assert run(*restored.host.prefix, "ls", f"{SYSTEM_PATH}/taken").stdout == "own\n"
 
 
 def test_read_only_directory_has_its_latest_files(restored):

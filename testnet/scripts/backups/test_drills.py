@@ -63,7 +63,9 @@ def test_drill_has_no_outside_effect_until_it_is_promoted(cluster):
         servers[name].setblocking(False)
     start_production(cluster, receiver, {k: v.getsockname()[1] for k, v in servers.items()})
     repository, spare = nas_repository(cluster.scratch), spare_host(cluster, 9)
-    configure(cluster.first, repository, schedule="* * * * *")
+    configure(cluster.first, repository)
+    assert ":/files" in str(back_up(cluster.first, "partial")["failures"])
+    cluster.first.cli("backup", "configure", "--exclude=:/files", "--schedule=* * * * *")
     backup = back_up(cluster.first)["id"]
     back_up(cluster.first)
 

@@ -2,9 +2,10 @@
 
 import os
 
-from ..common import run
+from ..common import run, wait_until
 from ..compose.steps import cut_power, error_of
-from ..volumes.steps import expect_error
+from ..data.steps import isolated, on
+from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, daemon, expect_error
 from ..volumes.tree import MIB
 from .machines import restic_deadlocked, restic_replaced
 from .repositories import path_repository
@@ -53,6 +54,26 @@ def test_unreachable_node_makes_it_partial(cluster, repository):
     assert "distant" in str(report["failures"])
     expect_warning(cluster, shown=True)
     assert (restore_copy(cluster, "near", report["id"]) / "rows").read_text() == "old"
+
+
+def test_written_diverged_copy_makes_it_partial(cluster, repository):
+    n1, n2 = cluster.hosts
+    with isolated(cluster, n2):
+        for host in (n1, n2):
+            # It is accepted, but not replicated.
+            flags = ["-d", "--name", host.name, "--replicas=1", "-v", "photos:/data", *on(host)]
+            assert host.cli(*RUN, *flags, BUSYBOX, *daemon(), check=False).returncode in (0, 3)
+            wait_until("the task", lambda host=host: host.running_on(host.name), TIMEOUT)
+
+    def diverged():
+        copies = cluster.volumes()["photos"]["copies"]
+        return [copy["node"] for copy in copies if copy["state"] == "diverged"]
+
+    wait_until("a copy to diverge", diverged, TIMEOUT)
+    (failure,) = back_up(n1, "partial")["failures"]
+    assert "photos" in failure
+    n1.cli("stop", *diverged())
+    assert back_up(n1)["volumes"] == ["photos"]
 
 
 def test_deadlocked_restic_is_killed_and_repeated(cluster, repository):

@@ -3,12 +3,15 @@
 import os
 import time
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
 from ..common import wait_until
 from ..common.hosts import power_off_together
 from ..compose.steps import cut_power
+from ..data.steps import on
+from ..volumes.steps import expect_running, start_service
 from ..volumes.tree import MIB
 from .repositories import quick_repository, s3_repository
 from .steps import (
@@ -46,6 +49,43 @@ def test_retention_frees_space_and_kept_backups_restore(cluster):
     for backup, rows in kept.items():
         assert (restore_copy(cluster, "ledger", backup) / "rows").read_text() == rows
     assert repository.stored_bytes() < 16 * MIB
+
+
+def test_configure_keeps_what_it_does_not_name(cluster):
+    n1, n2 = cluster.hosts
+    repository = quick_repository(n1)
+    flags = ["--keep-last=30", "--keep-monthly=12", "--max-pause=7s", "--verify-schedule=@yearly"]
+    configure(n1, repository, *flags, "--exclude=a", "--exclude=b")
+    before = n1.read("backups/settings")
+    n1.cli("backup", "configure", repository.url, "--schedule=@yearly", "--keep-daily=2")
+    n2.cli("backup", "configure", "--exclude=c", "--include=a")
+    keep = {"last": 30, "daily": 2, "weekly": 0, "monthly": 12}
+    changes = {"schedule": "@yearly", "keep": keep, "exclude": ["b", "c"]}
+    assert n2.read("backups/settings") == before | changes
+
+    back_up(n1)
+    n1.cli("backup", "disable")
+    configure(n1, repository)
+    assert n1.read("backups/settings")["keep"] == keep
+
+
+def test_written_host_path_is_saved_or_fails_the_backup(cluster, repository):
+    n1 = cluster.first
+    data, around = n1.disk / "orders", Path(repository.url).parent
+    n1.path(data).mkdir()
+    (n1.path(data) / "rows").write_text("old")
+    mounts = [f"--volume={path}:/mnt/{n}" for n, path in enumerate((data, around, "/", "/run"))]
+    start_service(cluster, "db", *mounts, *on(n1))
+    expect_running(cluster, "db", n1)
+    (failure,) = back_up(n1, "partial")["failures"]
+    assert str(around) in failure
+    expect_warning(cluster, shown=True)
+
+    n1.cli("backup", "configure", f"--exclude={around}")
+    assert back_up(n1)["directories"] == [str(data)]
+    (n1.path(data) / "rows").unlink()
+    n1.cli("backup", "restore", "--path", data / "rows")
+    assert (n1.path(data) / "rows").read_text() == "old"
 
 
 @pytest.mark.parametrize("rule", ["--keep-last=1", "--keep-daily=1"])

@@ -30,7 +30,7 @@ def test_write(cluster):
     flags = ["--name=web", "--replicas=1", "--secret=token,type=env,target=TOKEN"]
     n1.cli("run", "-d", *flags, "--exec", "--", *daemon())
     # The fixture has no program of others.
-    n1.cli("image", "rm", "--force", BUSYBOX)
+    n1.cli("image", "rm", "--all-nodes", "--force", BUSYBOX)
     notes = cluster.write("notes", {"notes": "text"})
     n1.cli("image", "import", shutil.make_archive(str(notes), "tar", notes), IMAGE)
     configure(n1, repository, "--keep-last=1", "--keep-daily=7")

@@ -25,7 +25,16 @@ from ..volumes.steps import (
 from ..volumes.tree import MIB
 from .machines import restic_delayed
 from .repositories import flip_a_byte, nas_repository
-from .steps import SETUP, back_up, configure, install, new_volume, start_db, wait_until_lost
+from .steps import (
+    SETUP,
+    back_up,
+    configure,
+    install,
+    new_volume,
+    restore_copy,
+    start_db,
+    wait_until_lost,
+)
 
 WORKSTATIONS = replace(
     SETUP,
@@ -110,12 +119,13 @@ def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
     old.cli("exec", "db", "sh", "-ec", record("rows", "late"))
     start_database(cluster, old, name="unsaved", volume="recent")
 
-    command = ["node", "replace", old.name]
+    command = ["node", "replace", "--if-backed-up", old.name]
     expect_error(new, "node_alive", *command)
     cut_power(old)
     wait_until_lost(new, old)
     plan = {data["name"]: data["backup"] for data in new.json(*command, "--dry-run")["data"]}
     assert (plan["ledger"]["id"], plan["recent"]) == (backup, None)
+    assert new.cli("node", "replace", old.name, check=False).returncode == 1
     expect_error(new, "no_backup", *command)
 
     # It stops before it has changed anything, and then between two volumes.
@@ -170,7 +180,7 @@ def test_damaged_backup_gives_way_to_an_earlier_one(cluster, repository):
     flip_a_byte(repository.packs()[-1])
     cut_power(old)
 
-    command = ["node", "replace", old.name]
+    command = ["node", "replace", "--if-backed-up", old.name]
     filler = new.path(new.disk / "filler")
     run("fallocate", "-l", str(shutil.disk_usage(filler.parent).free - 20 * MIB), filler)
     eventually("the refusal", lambda: new.cli(*command, "--dry-run", check=False).returncode, 1)
@@ -182,3 +192,37 @@ def test_damaged_backup_gives_way_to_an_earlier_one(cluster, repository):
     assert new.running_on("db") == []
     assert new.json(*command, "--yes")["data"][0]["backup"]["id"] == earlier
     expect_output(new, "db", "ls /data; cat /data/rows", "rows old")
+
+
+@pytest.mark.destroys_cluster
+def test_path_that_has_moved_into_a_project_volume_is_not_restored(cluster, repository):
+    new, old = cluster.hosts
+    project = start_project(cluster, old)
+    data = str(project.directory / "data")
+    assert data in back_up(new)["directories"]
+    project.up("--copies=2")
+    cut_power(old)
+
+    report = new.json("node", "replace", old.name, "--yes")
+    assert data not in [entry["name"] for entry in report["data"]]
+    files = home_project(cluster, "blog", new).files
+    assert (files / ".env").exists()
+    assert not (files / "data").exists()
+
+
+@pytest.mark.destroys_cluster
+def test_saved_path_of_a_global_job_is_not_a_loss(cluster, repository):
+    new, old = cluster.hosts
+    logs = new.disk / "logs"
+    collector = ["--name=collector", "--global", "-v", f"{logs}:/data", BUSYBOX]
+    new.cli(*RUN, "-d", *collector, *daemon(record("rows")))
+    expect_running(cluster, "collector", new, old)
+    wait_until("the rows", lambda: all((it.path(logs) / "rows").exists() for it in cluster.hosts))
+    backup = back_up(new)["id"]
+    cut_power(old)
+
+    new.cli("node", "replace", old.name, "--if-backed-up")
+    # The removal of a node may restart another replica, which then repeats its row.
+    expect_output(new, "collector", "sort -u /data/rows", new.name)
+    restored = restore_copy(cluster, str(logs), backup, "--from", old.name)
+    assert (restored / "rows").read_text().split() == [old.name]

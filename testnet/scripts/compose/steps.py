@@ -118,7 +118,9 @@ class Project:
             (self.files / name).write_text(text)
 
     def define(self, services: Mapping[str, Json], **sections: object) -> None:
-        self.write({"compose.yaml": json.dumps({"services": services, **sections}, indent=2)})
+        """The file names the project, so that all of its checkouts are accepted."""
+        document = {"services": services, "name": self.name, **sections}
+        self.write({"compose.yaml": json.dumps(document, indent=2)})
 
     def argv(self, *args: Arg, env: Mapping[str, str] | None = None) -> list[Arg]:
         variables = [f"{name}={it}" for name, it in {**self.client.env, **(env or {})}.items()]

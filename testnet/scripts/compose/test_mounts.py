@@ -1,5 +1,6 @@
 """Relative bind mounts and volumes. Each host has its own disk, so a file must really travel."""
 
+import json
 import os
 
 import pytest
@@ -160,6 +161,27 @@ def test_owners_and_modes_of_secrets(cluster: Cluster) -> None:
     script = "cd /run/secrets; stat -Lc %u:%g:%a key given; /tool; cat key; ! cat given"
     for name in services:
         expect(name, project.sh(name, script).split(), ["1000:50:640", "7:8:400", "tool", "key"])
+
+
+def test_large_files_arrive_whole_or_are_refused(cluster: Cluster) -> None:
+    project, limit = new_project(cluster, "large"), 500 << 10
+    files = {"it": {"file": "value"}}
+    project.define({"app": service(secrets=["it"], configs=["it"])}, secrets=files, configs=files)
+    compose = project.files / "compose.yaml"
+    compose.write_text(f"{compose.read_text()}\n# {'x' * 400_000}\n", encoding="utf-16")
+
+    project.write({"value": "x" * (limit + 1)})
+    expect("above the limit", project.error("compose", "up", "-d")["code"], "too_large")
+    project.write({"value": "x" * limit})
+    project.up()
+    sizes = project.sh("app", "stat -Lc %s /run/secrets/it /it").split()
+    expect("sizes at the limit", sizes, [str(limit)] * 2)
+
+    config_map = {"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "x" * 400_000}}
+    items = [{**config_map, "metadata": {"name": name}} for name in "abc"]
+    manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    project.write({"manifest.json": manifest})
+    expect("objects of a manifest", len(project.reports("plan", "manifest.json")), len(items))
 
 
 @pytest.mark.parametrize("client", CLIENTS)

@@ -105,7 +105,7 @@ def test_recreated_container_keeps_its_anonymous_volumes(cluster):
     for version in (2, 3):
         compose(version, "up", "-d")
         docker.cli("volume", "prune", "-af")
-        cluster.first.cli("volume", "prune", "--force")
+        cluster.first.cli("volume", "prune", "--force", "--all", "--all-nodes")
         assert compose(version, "exec", "db", "cat", "/data/rows", "/extra/rows") == "old\nold\n"
     for mount in docker.inspect("container", "recreated-db-1")["Mounts"]:
         assert docker.inspect("volume", mount["Name"])["Name"] == mount["Name"]

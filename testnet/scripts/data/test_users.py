@@ -30,6 +30,8 @@ from .steps import (
     warns_of,
 )
 
+PRUNE = ["volume", "prune", "--force", "--all", "--all-nodes"]
+
 
 def test_everything_that_can_run_again_is_a_user(cluster):
     n1, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
@@ -52,7 +54,7 @@ def test_everything_that_can_run_again_is_a_user(cluster):
     docker.cli("create", "-v", "created:/data", BUSYBOX, "true")
     kubectl.apply(claim("claimed"))
 
-    assert n1.json("volume", "prune", "--force")["volumes"] == ["unused"]
+    assert n1.json(*PRUNE)["volumes"] == ["unused"]
     docker.cli("volume", "prune", "-af")
     assert kubectl.status("DELETE", "/api/v1/namespaces/default")["code"] == 403
     for name in used:
@@ -75,7 +77,7 @@ def test_images_and_shipped_files_stay_and_are_bundled(cluster):
     n1.cli("stop", "site-app")
     n1.cli("image", "load", "-i", archives()["rare"])
     docker.cli("create", "--name", "later", image_name("rare"), "ls", "/rare")
-    n1.cli("image", "prune", "-a")
+    n1.cli("image", "prune", "-af", "--all-nodes")
     expect_error(n1, "in_use", "image", "rm", image_name("rare"))
     assert docker.output("start", "-a", "later") == "/rare"
     n1.cli("start", "site-app")
@@ -86,7 +88,7 @@ def test_images_and_shipped_files_stay_and_are_bundled(cluster):
     cluster.reset()
 
     def left_after_prune():
-        n1.cli("image", "prune", "-a")
+        n1.cli("image", "prune", "-af", "--all-nodes")
         return n1.items("image", "ls")
 
     eventually("all images to be pruned", left_after_prune, [])
@@ -104,7 +106,7 @@ def test_disabled_profile_keeps_its_volume(cluster):
     compose("up", "-d")
     compose("run", "--rm", "backup", "touch", "/data/monday")
     eventually("its users", lambda: cluster.volumes()["shop_dumps"]["used_by"], ["project shop"])
-    assert cluster.first.json("volume", "prune", "--force")["volumes"] == []
+    assert cluster.first.json(*PRUNE)["volumes"] == []
     compose("down", "-v")
     assert list(cluster.volumes()) == ["shop_dumps"]
     assert compose("run", "--rm", "backup", "ls", "/data") == "monday\n"
@@ -128,6 +130,28 @@ def test_down_keeps_a_guarded_directory(cluster):
     expect_rows(cluster, task="notes-db")
 
 
+def test_swarm_keeps_the_anonymous_volume_of_a_service_that_it_did_not_create(cluster):
+    start_service(cluster, "db", image=image_name("stateful"), on_start=record("rows", "old"))
+    expect_rows(cluster)
+    cluster.docker().cli("service", "rm", "db")
+    eventually("its users", lambda: [it["used_by"] for it in cluster.volumes().values()], [[]])
+    [name] = cluster.volumes()
+    assert run_batch(cluster, "cat /data/rows", "-v", f"{name.replace('-', '')}:/data") == "old"
+
+
+def test_rm_spares_an_anonymous_volume_that_was_created_behind_a_partition(cluster):
+    n1, n2, _ = cluster.hosts
+    n2.cli("node", "cordon", n2.name)
+    start_service(cluster, "db", *on(n2), image=image_name("stateful"), on_start=record("rows"))
+    expect_everywhere(cluster, "db", "jobs")
+    with isolated(cluster, n1):
+        n2.cli("node", "uncordon", n2.name)
+        expect_output(n2, "db", "cat /data/rows", "n2")
+        wait_until("n2 to be lost", lambda: len(n1.read("status")["view"]["silent"]) == 2, TIMEOUT)
+        expect_error(n1, "anonymous_volumes", "rm", "db")
+    expect_rows(cluster, "n2")
+
+
 def test_use_wins_over_removal_across_a_partition(cluster):
     n1, _, n3 = cluster.hosts
     for volume in ("ledger", "junk", "reused"):
@@ -140,7 +164,7 @@ def test_use_wins_over_removal_across_a_partition(cluster):
     expect_everywhere(cluster, "obsolete", "secret", "ls")
 
     with isolated(cluster, n3):
-        n1.cli("rm", "resumed")
+        n1.cli("rm", "-v", "resumed")
         n1.cli("volume", "rm", "ledger", "junk", "reused")
         n1.cli("secret", "rm", "licence", "obsolete")
         # This side has seen the removal, so it means a new volume.
@@ -201,7 +225,7 @@ def test_full_disk_frees_layers_but_no_volume_without_an_unreachable_node(cluste
     n1.cli(*RUN, "--name", "kept", *on(n1), image_name("stateful"), "touch", "/data/in-volume")
     n3.power_off()
     wait_until("n3 to be lost", lambda: n1.read("status")["view"]["silent"], TIMEOUT)
-    n1.cli("rm", "plain", "kept")
+    n1.cli("rm", "-v", "plain", "kept")
     # The third log causes a checkpoint, which drops the specs of both jobs.
     for _ in range(2):
         n1.cli("down")

@@ -207,6 +207,19 @@ def test_events(cluster: Cluster) -> None:
     expect("exit code", seen[2]["Actor"]["Attributes"]["exitCode"], "1")
 
 
+def test_prune_spares_other_nodes(cluster: Cluster) -> None:
+    first, second, _ = clients(cluster)
+    first.cli("create", "--name", "idle", BUSYBOX, "true")
+    first.cli("volume", "create", "spare")
+    containers = partial(second.column, "Names", "ps", "-a")
+    volumes = partial(second.column, "Name", "volume", "ls")
+    eventually("both on another peer", lambda: containers() + volumes(), ["idle", "spare"])
+    for client, left in ((second, ["idle", "spare"]), (first, [])):
+        client.cli("container", "prune", "-f")
+        client.cli("volume", "prune", "-af")
+        eventually("what is left", lambda: containers() + volumes(), left)
+
+
 def test_networks_ports_and_volumes(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     first.cli("network", "create", "inner")

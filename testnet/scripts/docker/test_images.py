@@ -44,6 +44,8 @@ def test_load_and_save(cluster: Cluster) -> None:
     archive = cluster.scratch / "parcel.tar"
     second.cli("save", "-o", archive, "team/parcel:2")
     second.cli("rmi", "team/parcel:2", "parcel")
+    expect("the image of another node", first.inspect("image", "parcel")["Id"], image["Id"])
+    first.cli("rmi", "parcel")
     eventually("the removed image", listed, [])
     third.cli("load", "-i", archive)
     expect("id after save and load", third.inspect("image", "team/parcel:2")["Id"], image["Id"])

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from ..common import Failure, expect, image_archive, run, wait_until
 from ..common.command import Result
 from ..common.hosts import wait_for_members
@@ -348,6 +350,8 @@ def test_changes_name_their_author(mesos: Mesos) -> None:
     expect_none(problems)
 
 
+# After `down`, the others would wait for the node if the next test cut it off at once.
+@pytest.mark.destroys_cluster
 def test_supplied_certificate(mesos: Mesos) -> None:
     node = mesos.nodes[2]
     generated = [node.data / "http-cert.pem", node.data / "http-key.pem"]

@@ -96,6 +96,7 @@ def test_update_and_drain(cluster: Cluster) -> None:
     start_service(cluster, "shop", "--replicas", "3", "-e", "VERSION=1", *CHECKED, *entrances)
     expect("nodes with a replica", set(ready_tasks(cluster, "shop", 3)), cluster.names)
     address = service_view(cluster, "shop")["address"]
+    wait_until("the port", lambda: run(*CURL, f"http://{n1.address}:8082/").stdout, TIMEOUT)
     with ExitStack() as loads:
         loads.enter_context(under_load(cluster, n1, "http://shop/"))
         loads.enter_context(outside_load(f"http://{n1.address}:8082/"))

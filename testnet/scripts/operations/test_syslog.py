@@ -69,6 +69,8 @@ def test_lines_arrive_with_their_origin(cluster, rsyslog, scheme):
     with rsyslog.running():
         started = int(time.time())
         forward(cluster, scheme, *(["--ca", rsyslog.certificate] if scheme == "tls" else []))
+        # A request without a CA keeps the present one.
+        forward(cluster, scheme)
         wait_for_forwarding(rsyslog, n2, job)
         long_line = f"head -c {LINE_BYTES + 100} /dev/zero | tr '\\0' x; echo"
         emit(n2, job, f"echo 'grüße 100%'; echo failed >&2; {long_line}")

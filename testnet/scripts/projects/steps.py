@@ -97,7 +97,7 @@ def _reset(cluster: Cluster) -> None:
     """Only `--force` removes a project's volume that has relative paths."""
     host = cluster.first
     if jobs := [job["id"] for job in host.listed("jobs", all="true")]:
-        host.cli("rm", *jobs)
+        host.cli("rm", "-v", *jobs)
     if volumes := [name for name in cluster.volumes() if name.endswith(".starling")]:
         wait_until("the removal", lambda: host.cli("volume", "rm", "--force", *volumes))
     cluster.reset()

@@ -23,7 +23,7 @@ def test_down_deletes_only_what_docker_would(cluster):
     assert contents(project, "db", files) == dict.fromkeys(files, "kept")
 
     project.compose("down", "-v")
-    project.cli("volume", "prune", "--force")
+    project.cli("volume", "prune", "--force", "--all", "--all-nodes")
     project.up()
     assert contents(project, "db", files) == dict.fromkeys(files, "") | {"/relative/rows": "kept"}
     assert project_volume(cluster, project).view()["replication"]["copies"] == 2

@@ -59,6 +59,24 @@ def test_edits_arrive(cluster, name, create, flags):
     assert project.sh("app", "cat /data/rows").split() == ["seed", "live"]
 
 
+def test_the_outdated_directory_does_not_reach_the_live_data(cluster):
+    project = checkout(home_project(cluster, "restored"))
+    project.up()
+    project.sh("app", "echo 250 >/data/rows")
+    project.up("--copies=2")
+
+    for file in ("data/rows", "data/unpaid"):
+        project.write({file: "100"})
+        assert project.error("compose", "up", "-d")["code"] == "edit_conflict"
+        (project.files / file).unlink()
+    project.write({"conf/a": "second"})
+    project.up("--overwrite", "conf")
+    project.write({"conf/b": "second"})
+    project.up()
+    assert settings(project) == ["second", "second"]
+    assert project.sh("app", "cat /data/*") == "250"
+
+
 def test_without_the_flag_only_the_home_edits_its_directory(cluster):
     home, laptop = (checkout(create(cluster, "bound")) for create in (home_project, remote_project))
     home.up()

@@ -93,7 +93,7 @@ def test_docker_volume_create(cluster):
 def test_docker_compose_service_with_a_port_fails_over(cluster):
     text = COMPOSE_FILE.replace("x-starling", "driver_opts")
     text = text.replace("    restart:", '    ports: ["5433:5432"]\n    restart:')
-    file = cluster.write("ported", {"compose.yaml": text}) / "compose.yaml"
+    file = cluster.write("ported", {"compose.yaml": f"name: ported\n{text}"}) / "compose.yaml"
     cluster.docker().cli("compose", "-f", file, "up", "-d")
     roles = _declared(Volume(cluster, "ported_data"))
     service = Service("ported-db-1")

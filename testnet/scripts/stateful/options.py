@@ -1,4 +1,4 @@
-"""The size and scope of a run. The short run of CI has the defaults and `--without backups`."""
+"""The size and scope of a run. CI has the defaults and `--without backups mistakes`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

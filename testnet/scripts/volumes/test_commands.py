@@ -62,10 +62,11 @@ def test_prune_removes_only_unused(cluster: Cluster) -> None:
     run_batch(cluster, record("pruned"), "-v", "idle:/data")
     eventually("the users of idle", lambda: cluster.volumes()["idle"]["used_by"], [])
 
-    listing = n1.cli("volume", "prune").stdout
-    expect("listed", [name for name in ("busy", "idle") if name in listing], ["idle"])
+    for host, flags in ((n3, []), (n1, ["--all"]), (n1, ["--all-nodes"])):
+        expect("pruned", host.json("volume", "prune", "--force", *flags)["volumes"], [])
+    expect("listed", n1.json("volume", "prune", "--all", "--all-nodes")["volumes"], ["idle"])
     expect_file(cluster, "pruned", {"n3": "n3"})
-    n1.cli("volume", "prune", "--force")
+    n1.cli("volume", "prune", "--force", "--all", "--all-nodes")
     expect_copies(cluster, "idle", [])
     expect_file(cluster, "pruned", {})
     expect_file(cluster, "kept", {"n2": "n2"})

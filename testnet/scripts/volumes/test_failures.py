@@ -85,7 +85,7 @@ def _diverged_copy_is_kept_until_removed(cluster: Cluster) -> None:
     n1, _, n3 = cluster.hosts
     n1.cli("rm", "abandoned")
     eventually("the users of given-up", lambda: cluster.volumes()["given-up"]["used_by"], [])
-    n1.cli("volume", "prune", "--force")
+    n1.cli("volume", "prune", "--force", "--all", "--all-nodes")
     expect_copies(cluster, "given-up", ["n2 current", "n3 diverged"])
     archive = cluster.scratch / "diverged.tar"
     n1.cli("volume", "export", "given-up", "--node", n3.name, "-o", archive)

@@ -21,6 +21,8 @@ from .steps import (
     without_udp,
 )
 
+# For a job whose host path all hosts share.
+ANYWHERE = "--constraint=node.platform.os==linux"
 MOUNT = ["-v", "ledger:/data"]
 # On the slow link a payload takes 8 s, and the power is cut after its first MiB.
 SLOW_LINK = "8mbit"
@@ -81,7 +83,7 @@ def test_move_sends_last_changes(cluster: Cluster) -> None:
     control = cluster.scratch / "control"
     control.mkdir()
     create_volume(cluster, "ledger", n2)
-    flags = [*MOUNT, "-v", f"{control}:/control:ro", "--stop-timeout", str(TIMEOUT)]
+    flags = [*MOUNT, "-v", f"{control}:/control:ro", ANYWHERE, "--stop-timeout", str(TIMEOUT)]
     on_stop = f"if [ $STARLING_NODE = n2 ]; then {LAST_CHANGES}; fi"
     start_service(cluster, "db", *flags, on_start=record("marker"), on_stop=on_stop)
     expect_file(cluster, "marker", {"n2": "n2"})
@@ -110,7 +112,7 @@ def test_move_anonymous_volume(cluster: Cluster) -> None:
     expect_file(cluster, "rows", {"n3": "n2 n3"})
     n1.cli("restart", "-d", "db")
     expect_file(cluster, "rows", {"n3": "n2 n3 n3"})
-    n1.cli("rm", "db")
+    n1.cli("rm", "-v", "db")
     expect_file(cluster, "rows", {})
     expect_copies(cluster, name, [])
 
@@ -239,7 +241,7 @@ def _start_database(cluster: Cluster, write_at_stop: bool) -> bytes:
     else:
         on_start, on_stop = f"if [ ! -e /data/rows ]; then {write}; fi", ":"
     create_volume(cluster, "ledger", cluster.hosts[1])
-    flags = [*MOUNT, "-v", f"{payload.parent}:/input:ro"]
+    flags = [*MOUNT, "-v", f"{payload.parent}:/input:ro", ANYWHERE]
     start_service(cluster, "db", *flags, on_start=f"{on_start}; {record('rows')}", on_stop=on_stop)
     expect_file(cluster, "rows", {"n2": "n2"})
     return payload.read_bytes()

@@ -71,7 +71,10 @@ impl<'a> Users<'a> {
         let (program, root, beats) = (stage.program(), stage.root(), stage.beats());
         let (volume, inside) = (format!("{beats}:{beats}"), format!("/{NAME}"));
         let process = ["--exec", "--", &program, &beats];
-        let container = ["--rootfs", &root, "--init", "-v", &volume, "--", &inside, &beats];
+        // All hosts share that directory.
+        let anywhere = "--constraint=node.platform.os==linux";
+        let container =
+            ["--rootfs", &root, "--init", "-v", &volume, anywhere, "--", &inside, &beats];
         let hosts = rig.hosts().len() as u32;
         let services: [(_, _, _, &[&str]); 4] = [
             ("web", hosts, OnLoss::Replace, &container),

@@ -83,7 +83,7 @@ impl<'a> Churn<'a> {
         self.turn_over(host, round, replaces)?;
         ask("rm", "web-# boxes-# sum-#")?;
         // Until the last host has heard that nothing needs them.
-        [("secret", "rm key-#"), ("image", "rm soak:#")].into_iter().try_for_each(
+        [("secret", "rm key-#"), ("image", "rm --all-nodes soak:#")].into_iter().try_for_each(
             |(verb, words)| {
                 let remove = || ask(verb, words).map(drop);
                 rig::until(words, || remove().is_ok()).or_else(|_late| remove())

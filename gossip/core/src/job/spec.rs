@@ -8,6 +8,7 @@ mod error;
 mod extension;
 mod framework;
 mod group;
+mod host_paths;
 mod loss;
 mod marathon;
 mod program;
@@ -230,6 +231,9 @@ impl JobSpec {
             order: Vec::new(),
             host_grant: None,
             prefers: None,
+            source_node: None,
+            sources_to_create: BTreeSet::new(),
+            sources_without_data: BTreeSet::new(),
             unknown: Unknown::new(),
         };
         Self {
@@ -378,7 +382,9 @@ impl JobSpec {
 
     /// The spec as the blob that its hash names.
     pub fn to_blob(&self) -> Result<(ContentHash, Vec<u8>), BadSpec> {
-        let mut stored = Self { version: self.format(), ..self.clone() };
+        let mut stored = self.clone();
+        stored.groups.iter_mut().for_each(extension::store_path_pin);
+        stored.version = stored.format();
         stored.tasks_mut().for_each(extension::store_pins);
         stored.tasks_mut().for_each(extension::store_options);
         let bytes = codec::to_cbor(&stored)?;
@@ -400,6 +406,7 @@ impl JobSpec {
                 _ => error.into(),
             }
         })?;
+        spec.groups.iter_mut().for_each(extension::load_path_pin);
         spec.tasks_mut().for_each(extension::load_pins);
         spec.tasks_mut().for_each(extension::load_options);
         spec.check()?;

@@ -57,7 +57,7 @@ pub struct VolumeCopy {
     /// Whether tasks have only ever mounted it read-only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
-    /// Whether another job has mounted this anonymous volume by name. It then outlives its own job.
+    /// Whether this anonymous volume outlives its job: another job has mounted it, or a removal kept it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherited: bool,
     /// Of a removed copy: the members that may have started to use it before they saw the removal.

@@ -15,6 +15,7 @@ mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
+use std::path::Path;
 use std::sync::Arc;
 
 use gossip_core::container::Use;
@@ -25,7 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use self::group::{Group, Method};
 use self::staging::Original;
-use super::inventory::overlap;
+use super::inventory::exclusion_hint;
+use super::inventory::paths::may_be_data;
 use super::manifest::{Content, DELETED, IMAGE_FILE, Outcome, Source};
 use super::operation::Progress;
 use super::restic::{Restic, Site};
@@ -134,7 +136,7 @@ impl Capture<'_> {
 
     /// The inner error is the outcome of a source that needs no snapshot.
     async fn open(&self, source: &Source) -> Result<Result<Original, Outcome>, ServiceError> {
-        let (path, is_required, data) = match source {
+        let (path, is_required, is_written) = match source {
             Source::Image { id, .. } => {
                 return Ok(Err(Outcome::Saved(self.save_image(source, *id).await?)));
             }
@@ -147,27 +149,36 @@ impl Capture<'_> {
                     }
                 }));
             }
-            Source::Path { path, is_required, .. } => {
-                (resolve(path.as_ref()), *is_required, &self.backups.agent.facts.data)
+            Source::Path { path, is_required, is_written, .. } => {
+                (resolve(path.as_ref()), *is_required, *is_written)
             }
         };
-        let Site { repository, node } = &self.request.site;
+        let (Site { repository, node }, data) =
+            (&self.request.site, &self.backups.agent.facts.data);
         let omitted = |why: &str| Ok(Err(Outcome::Omitted(why.to_owned())));
         let is_allowed = Grants::of(data).has_allowed(&path, Use::Read)
             || self.backups.allows(None, &path.to_string_lossy(), Use::Read).await?;
-        if overlap(&path, resolve(data))
-            || (*node == Some(self.backups.agent.facts.node)
-                && overlap(&path, &repository.location))
-        {
-            return omitted("it overlaps the repository or the agent's own directory");
-        } else if !is_allowed && is_required {
-            return Err(failed("the node no longer allows this path to its job"));
-        } else if !is_allowed {
-            return omitted("the node has not allowed it; run `compose up` there");
+        let mut own = vec![resolve(data)];
+        if *node == Some(self.backups.agent.facts.node) {
+            own.push(repository.location.clone().into());
+        }
+        let unsaved = |why: &str| match is_required || is_written {
+            true => Err(failed(format!("{why}; {}", exclusion_hint(&source.name())))),
+            false => omitted(why),
+        };
+        let is_special = path.metadata().is_ok_and(|found| !found.is_dir() && !found.is_file());
+        if is_special {
+            return omitted("it is neither a directory nor a file");
+        } else if own.iter().any(|own| path.starts_with(own)) {
+            return omitted("it is in the repository or the agent's own directory");
+        } else if path != Path::new(&source.name()) && !may_be_data(&path.to_string_lossy()) {
+            return omitted("it leads to a system path");
         } else if !is_required && !path.try_exists().map_err(failed)? {
             return omitted(DELETED);
-        } else if !path.metadata().map(|found| found.is_dir() || found.is_file()).map_err(failed)? {
-            return omitted("it is neither a directory nor a file");
+        } else if own.iter().any(|own| own.starts_with(&path)) {
+            return unsaved("it contains the repository or the agent's own directory");
+        } else if !is_allowed {
+            return unsaved("its node has not allowed it; run `compose up` or start its job there");
         }
         let opened = rustix::fs::openat2(
             rustix::fs::CWD,

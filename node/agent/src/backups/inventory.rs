@@ -1,5 +1,7 @@
 //! Decides what a backup contains and what it leaves out, from the state at one moment.
 
+pub(super) mod paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -11,22 +13,17 @@ use gossip_core::volume::VolumeCopy;
 use runtime::image::Digest;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
-use starling_api::file::project::ProjectRecord;
-use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::Workload;
 use starling_api::image_types::ImageList;
-use starling_api::volumes::CopyRole;
+use starling_api::volumes::{CopyRole, VolumeView};
 
 use starling_core::view::{Ended, JobState};
 
 use super::manifest::{Content, EXCLUDED, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
-use crate::host::paths::{PROVIDED, is_provided};
 use crate::objects::StoredValue;
 use crate::store::Reader;
 
 const ALWAYS_OMITTED: &str = "logs, writable layers, earlier versions of jobs, project files that no Compose file names, and the nodes' keys and settings";
-/// Restoring anything into these could break the host.
-const SYSTEM: [&str; 3] = ["/etc", "/lib", "/usr"];
 
 /// `None` for the kinds that a restore derives or cannot use.
 pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
@@ -43,15 +40,6 @@ pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
     ]
     .contains(&kind))
     .then_some(kind)
-}
-
-fn is_system(path: &str) -> bool {
-    path == "/tmp" || PROVIDED.iter().chain(&SYSTEM).any(|system| overlap(path, system))
-}
-
-/// Whether a task misses nothing if it gets this path of another host.
-pub(super) fn is_replaceable(path: &str, is_written: bool) -> bool {
-    is_provided(path) || (!is_written && is_system(path))
 }
 
 /// Whether it has anonymous volumes that no backup includes.
@@ -124,28 +112,14 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
             );
         }
     }
-    add_volumes(reader, &mut manifest);
-    add_paths(reader, &mut manifest);
-    for item in manifest.items.iter_mut().filter(|item| {
-        excluded.iter().any(|name| Path::new(&item.source.name()) == Path::new(name))
-    }) {
+    add_volumes(reader, &mut manifest, excluded);
+    paths::add(reader, &mut manifest);
+    add_gaps(&mut manifest, excluded);
+    for item in manifest.items.iter_mut().filter(|item| is_excluded(excluded, &item.source.name()))
+    {
         item.outcome = Outcome::Omitted(EXCLUDED.to_owned());
     }
-    let saved: Vec<_> = manifest
-        .items
-        .iter()
-        .filter(|item| {
-            matches!((&item.source, &item.outcome), (Source::Path { .. }, Outcome::Planned))
-        })
-        .map(|item| (item.node, item.source.name()))
-        .collect();
-    manifest.items.retain(|item| {
-        !saved.iter().any(|(node, above)| {
-            *node == item.node
-                && *above != item.source.name()
-                && Path::new(&item.source.name()).starts_with(above)
-        })
-    });
+    paths::merge_nested(&mut manifest.items);
     // The first release stored a quota as a job.
     for (name, quota) in state
         .quotas()
@@ -160,7 +134,23 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
     (manifest, state.objects().filter_map(|object| StoredValue::of(core, object)).collect())
 }
 
-fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest) {
+/// Whether a task on `node` writes the volume, although the node has no current copy.
+fn writes_diverged(reader: Reader<'_>, jobs: &[Job], volume: &VolumeView, node: NodeId) -> bool {
+    let writes = |Job { spec, last, .. }: &Job| {
+        let mut names = spec.groups.iter().flat_map(GroupSpec::volumes);
+        let runs_there = || {
+            reader.core.task_views(last, Ended::Hidden).iter().any(|task| task.node == Some(node))
+        };
+        spec.namespace == volume.namespace
+            && names.any(|mount| mount == (volume.name.as_str(), true))
+            && runs_there()
+    };
+    volume.replication.is_none()
+        && !volume.copies.iter().any(|copy| copy.node_id == node && copy.is_needed())
+        && jobs.iter().any(writes)
+}
+
+fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest, excluded: &[String]) {
     let (core, moved) = (reader.core, crate::store::layouts::moved_volumes(reader));
     let unlisted = core.state().nodes().filter(|(_, card)| card.level < gossip_core::fact::OBJECTS);
     manifest.failures.extend(
@@ -204,11 +194,18 @@ fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest) {
                 core.state().node(&view.node_id).map(|card| &card.volumes)
             };
             if view.state == CopyRole::Diverged {
-                manifest.omitted.insert(format!(
-                    "the diverged copy of volume {} on {}",
-                    volume.reference(),
-                    view.node
-                ));
+                let name = volume.reference();
+                let what = format!("the diverged copy of volume {name} on {}", view.node);
+                if !is_excluded(excluded, &name)
+                    && writes_diverged(reader, &manifest.jobs, &volume, view.node_id)
+                {
+                    manifest.failures.push(format!(
+                        "{what}: a task writes it; stop that job, and save the copy with `starling volume export {name} --node {}`",
+                        view.node
+                    ));
+                } else {
+                    manifest.omitted.insert(what);
+                }
             } else if let Some(copy) =
                 stated.and_then(|all| all.get(&view.directory)).filter(|_| view.is_needed())
             {
@@ -224,98 +221,41 @@ fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest) {
     }
 }
 
-fn add_paths(reader: Reader<'_>, manifest: &mut Manifest) {
-    let (mut paths, mut optional) =
-        (BTreeSet::new(), recorded_paths(reader, |record| record.data_paths));
-    for Job { spec, nodes, .. } in &manifest.jobs {
-        let (name, directory) = (
-            spec.reference(),
-            spec.project()
-                .and_then(|project| reader.project(&spec.namespace, project).home?.directory),
-        );
-        for (path, is_written) in spec.binds() {
-            let is_inside = directory.as_ref().is_some_and(|directory| {
-                directory.parent().is_some() && Path::new(path).starts_with(directory)
-            });
-            let is_data = is_inside || (is_written && spec.project().is_some() && !is_system(path));
-            if is_data && !nodes.is_empty() {
-                paths.extend(nodes.iter().map(|node| (*node, path.to_owned())));
-            } else {
-                manifest.omitted.insert(format!("the host path {path} of {name}"));
-            }
-        }
-        for (node, path) in spec.live_paths() {
-            if reader.core.is_lost(&node) || reader.core.state().is_out(&node) {
-                manifest.omitted.insert(format!(
-                    "the changes to {path} since the last `up`: its node is unreachable"
-                ));
-            } else {
-                optional.insert((node, path.to_owned()));
-            }
-        }
+/// Data that a job writes and that no backup can save is a failure, unless the user has excluded it.
+fn add_gaps(manifest: &mut Manifest, excluded: &[String]) {
+    let mut gaps = BTreeSet::new();
+    for Job { spec, is_over, .. } in &manifest.jobs {
+        let name = spec.reference();
         for mount in spec.groups.iter().flat_map(GroupSpec::mounts) {
-            if let MountSpec::Share { share, .. } = mount {
-                manifest.omitted.insert(format!("the share {} of {name}", share.device));
+            if let MountSpec::Share { share, read_only, .. } = mount {
+                let what = format!("the share {} of {name}", share.device);
+                gaps.insert((what, share.device.clone(), !read_only && !is_over));
             }
         }
-        let is_unrecorded = has_unrecorded_volumes(spec);
-        manifest.omitted.extend(is_unrecorded.then(|| format!("the anonymous volumes of {name}")));
-        for task in spec
-            .groups
-            .iter()
-            .flat_map(|group| &group.tasks)
-            .filter(|task| task.run.image().is_none())
-        {
-            manifest.omitted.insert(format!(
-                "the {} of {name} on its host",
-                if task.run.container().is_some() {
-                    "root file system"
-                } else {
-                    "program and files"
-                }
-            ));
+        if has_unrecorded_volumes(spec) {
+            gaps.insert((format!("the anonymous volumes of {name}"), name.clone(), !is_over));
+        }
+        let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        for task in tasks.filter(|task| task.run.image().is_none()) {
+            let what = task.run.container().map_or("program and files", |_| "root file system");
+            manifest.omitted.insert(format!("the {what} of {name} on its host"));
         }
     }
-    optional.retain(|(home, path)| {
-        !paths.iter().any(|(node, mounted)| node == home && overlap(path, mounted))
-    });
-    let mut definitions =
-        &(&recorded_paths(reader, ProjectRecord::definition_files) - &paths) - &optional;
-    for (_, path) in definitions.extract_if(.., |(node, _)| reader.core.is_lost(node)) {
-        manifest.omitted.insert(format!("{path}: its node is unreachable"));
-    }
-    for (all, is_required, is_definition) in
-        [(paths, true, false), (optional, false, false), (definitions, false, true)]
-    {
-        manifest.items.extend(all.into_iter().map(|(node, path)| Item {
-            node,
-            source: Source::Path { path, is_required, is_definition },
-            outcome: Outcome::Planned,
-        }));
+    for (what, name, is_written) in gaps {
+        if is_written && !is_excluded(excluded, &name) {
+            manifest.failures.push(format!("{what} cannot be saved; {}", exclusion_hint(&name)));
+        } else {
+            manifest.omitted.insert(what);
+        }
     }
 }
 
-/// A project's data outlives `down`, as its volumes do.
-fn recorded_paths(
-    reader: Reader<'_>,
-    paths_of: fn(ProjectRecord) -> BTreeSet<String>,
-) -> BTreeSet<(NodeId, String)> {
-    let (state, mut all) = (reader.core.state(), BTreeSet::new());
-    for document in reader.documents.list(Collection::Projects, None) {
-        if let Ok(record) = ProjectRecord::deserialize(&document.value)
-            && let Some(home) = record.home.clone()
-            && state.node(&home.node).is_some()
-            && !state.is_out(&home.node)
-        {
-            all.extend(
-                paths_of(record)
-                    .into_iter()
-                    .filter(|path| !is_system(path))
-                    .map(|path| (home.node, path)),
-            );
-        }
-    }
-    all
+fn is_excluded(excluded: &[String], name: &str) -> bool {
+    excluded.iter().any(|other| Path::new(name) == Path::new(other))
+}
+
+pub(super) fn exclusion_hint(name: &str) -> String {
+    format!("`starling backup configure --exclude {name}` accepts that")
 }
 
 /// Adds the images that have a name or a job. `stored` has the snapshots of earlier backups.

@@ -107,10 +107,13 @@ pub(super) enum Source {
         copy: Box<VolumeCopy>,
         replication: Option<Replication>,
     },
-    /// A directory or file of a project. A job can do without one that is not required.
+    /// A directory or file of a host. A job can do without one that is not required.
     Path {
         path: String,
         is_required: bool,
+        /// It is not required, but a job writes it. If it exists, a complete backup has it.
+        #[serde(default)]
+        is_written: bool,
         /// A Compose file, or a file that one names.
         #[serde(default)]
         is_definition: bool,

@@ -34,7 +34,6 @@ use axum::routing::{get, post};
 use gossip_core::container::Use;
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
-use gossip_core::schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use starling_api::types::{Accepted, Complaint};
 use starling_api::volumes::backups::{Backend, BackupSettings, BackupSettingsView, Repository};
@@ -42,10 +41,10 @@ use starling_core::effect::Ack;
 use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::drill::refuse_in_drill;
-use self::operation::{Call, Progress};
+use self::operation::Progress;
 use self::repository::KnownItems;
 use self::repository::health::{self, Health};
-use self::restic::{Restic, Site};
+use self::restic::Site;
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
@@ -55,9 +54,6 @@ use crate::network::NetworkManager;
 use crate::objects::write::Write;
 use crate::store::Commit;
 use crate::volumes::VolumeManager;
-
-const PAUSES_MS: std::ops::RangeInclusive<u64> = 1..=3_600_000;
-const EXCLUDED_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Backups {
@@ -256,73 +252,6 @@ impl Backups {
         })
         .await?;
         Ok(Site { repository, node: Some(self.agent.facts.node) })
-    }
-
-    /// Creates the repository if there is none, and stores the settings for the whole cluster.
-    pub(crate) async fn configure(
-        &self,
-        principal: &Principal,
-        mut settings: BackupSettings,
-    ) -> Result<Accepted, ServiceError> {
-        let invalid = |why: String| {
-            ServiceError::invalid(
-                Complaint::new("bad_request", "invalid backup settings")
-                    .because(why)
-                    .hint("see `starling backup configure --help`"),
-            )
-        };
-        refuse_in_drill(&self.agent, "writes nothing to a repository").await?;
-        let schedules = [
-            settings.schedule.clone(),
-            settings.verify_schedule.clone().filter(|cron| cron != "off"),
-        ];
-        schedules
-            .into_iter()
-            .flatten()
-            .try_for_each(|cron| Schedule::new(cron, None).check())
-            .map_err(invalid)?;
-        if !PAUSES_MS.contains(&settings.max_pause_ms) || settings.exclude.len() > EXCLUDED_MAX {
-            return Err(invalid(format!(
-                "the pause is from 1 ms to 1 hour, and at most {EXCLUDED_MAX} names can be excluded"
-            )));
-        }
-        let site = self.site(principal, Some(settings.repository)).await?;
-        Restic::new(&self.agent, &site).await?.initialize().await?;
-        settings.repository = site.repository.clone();
-        let mut commit = Commit::default();
-        commit.notices.push(
-            "keep the repository's location and password outside the cluster; a restore needs both"
-                .to_owned(),
-        );
-        commit.notices.extend(site.node.map(|_| {
-            format!(
-                "the repository is a path of {}; it must be on storage that outlives that node",
-                self.agent.facts.name
-            )
-        }));
-        let others = self
-            .agent
-            .store
-            .look(|core, _| {
-                Vec::from_iter(
-                    core.state().nodes().map(|(node, _)| *node).filter(|node| *node != core.me()),
-                )
-            })
-            .await?;
-        let checks = others
-            .into_iter()
-            .map(|node| self.call::<()>(node, Call::Check(site.clone()), &Progress::NONE));
-        commit.notices.extend(
-            futures::future::join_all(checks)
-                .await
-                .into_iter()
-                .filter_map(Result::err)
-                .map(|error| format!("backups may be partial: {}", cause(error))),
-        );
-        let configured = Configured { settings, node: site.node };
-        let slow = self.too_slow(&configured).await?;
-        self.stage_settings(Some((configured, slow)), &mut commit).await?;
-        self.agent.commit(principal, commit, Ack::Replicated).await
     }
 
     /// Forgets the settings. The repository stays as it is.

@@ -135,7 +135,7 @@ impl Backups {
                 Call::Processes => value(blocking(Processes::of_this_host).await?),
                 Call::AwaitDrill => value(self.await_drill().await?),
                 Call::Locate(path) => {
-                    value(blocking(move || unpack::Location::of(path.as_ref())).await?)
+                    value(blocking(move || crate::host::paths::Location::of(path.as_ref())).await?)
                 }
                 Call::Coordinate => value(self.coordinate(progress).await?),
                 Call::Capture(request) => value(capture::run(self, request, progress).await?),

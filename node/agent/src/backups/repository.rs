@@ -3,6 +3,7 @@
 //! Invariant: a backup expires only after a check, and only if a newer, intact one has all of its data.
 
 mod commands;
+mod configure;
 mod expiry;
 pub(super) mod health;
 mod integrity;

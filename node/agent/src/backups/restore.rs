@@ -4,6 +4,7 @@
 //! started nothing, and the same command resumes it.
 
 mod choice;
+mod path;
 mod replace;
 mod replacement;
 mod volume;
@@ -34,12 +35,13 @@ use super::repository::Repository;
 use super::repository::health::{self, Health};
 use super::restic::Site;
 use super::restic_errors::{DAMAGE, NO_SPACE};
-use super::unpack::{self, Destination, Location};
+use super::unpack::{self, Destination};
 use super::{Backups, Configured, blocking, drill, history, restore_jobs};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::{ErrorKind, ServiceError};
 use crate::host::clock::wall_now;
+use crate::host::paths::Location;
 
 /// How long another node's record of a restored volume may take to arrive.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(30);
@@ -375,7 +377,7 @@ impl Restore {
                     item.source.name()
                 );
                 match self.item(nodes.get(&item.node), &item).await {
-                    Ok(()) => {}
+                    Ok(outcome) => item.outcome = outcome,
                     Err(error) if error.code() == "no_restic" => return Err(error),
                     Err(error)
                         if error.code() == "shared_path"
@@ -516,23 +518,25 @@ impl Restore {
         self.backups.agent.store.look(clash).await?.map_or(Ok(()), |why| Err(not_empty(why)))
     }
 
-    async fn item(&mut self, node: NodeId, item: &Item) -> Result<(), ServiceError> {
+    /// Returns the outcome that the jobs' restore should assume.
+    async fn item(&mut self, node: NodeId, item: &Item) -> Result<Outcome, ServiceError> {
         let Some(content) = item.content().cloned() else {
             self.report.notices.push(format!("{} was not restored", item.source));
-            return Ok(());
+            return Ok(item.outcome.clone());
         };
         match item.source.clone() {
             Source::Image { id, names } => {
                 self.unpack(self.backups.agent.facts.node, content, Destination::Image(id, names))
-                    .await
+                    .await?
             }
             Source::Path { path, .. } => {
                 self.check_unshared(node, &path).await?;
-                self.unpack(node, content, Destination::Path(path)).await
+                return self.host_path(node, &path, content).await;
             }
             Source::Volume { copy, replication } => {
-                self.new_volume(node, *copy, replication, content).await
+                self.new_volume(node, *copy, replication, content).await?
             }
         }
+        Ok(item.outcome.clone())
     }
 }

@@ -1,5 +1,6 @@
 //! Stages the jobs and objects of a backup for another cluster. They are stored in one commit.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use data_encoding::BASE64;
@@ -14,7 +15,8 @@ use starling_api::frameworks::kubernetes::applied::SPEC_LABEL;
 use starling_api::volumes::backups::RestoreReport;
 use starling_core::effect::JobEdit;
 
-use super::inventory::{has_unrecorded_volumes, is_replaceable, restorable_kind};
+use super::inventory::paths::is_replaceable;
+use super::inventory::{has_unrecorded_volumes, restorable_kind};
 use super::manifest::{Item, Job, Manifest, Source};
 use super::node_map::NodeMap;
 use super::{cause, failed};
@@ -127,6 +129,7 @@ pub(super) fn relocate(manifest: &Manifest, nodes: &NodeMap, job: &Job, spec: &m
                 nodes.constraint(manifest, constraint).unwrap_or_else(|| constraint.clone());
         }
         group.prefers = group.prefers.map(|old| nodes.get(&old));
+        group.source_node = group.source_node.map(|old| nodes.get(&old));
         // The new cluster has no history that would lead it to its directories.
         if let [home] = Vec::from_iter(&job.nodes)[..]
             && group.pinned_node().is_none()
@@ -186,10 +189,12 @@ fn missing_data(manifest: &Manifest, job: &Job) -> Option<String> {
 
 pub(super) fn missing_path(manifest: &Manifest, job: &Job) -> Option<String> {
     let is_missing = |(path, is_written): &(&str, bool)| {
-        covering(manifest, job, path)
-            .map(|item| item.content().is_none())
-            .max()
-            .unwrap_or_else(|| !is_replaceable(path, *is_written))
+        // A path can be saved both alone and as part of another. The innermost item decides.
+        let mut items = Vec::from_iter(covering(manifest, job, path));
+        items.sort_by_key(|item| item.source.name().len());
+        let by_node =
+            BTreeMap::from_iter(items.iter().map(|item| (item.node, item.content().is_none())));
+        by_node.into_values().max().unwrap_or_else(|| !is_replaceable(path, *is_written))
     };
     job.spec.binds().find(is_missing).map(|(path, _)| path.to_owned())
 }

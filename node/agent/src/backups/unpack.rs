@@ -39,29 +39,6 @@ pub(super) enum Root {
     Path(String),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Location {
-    /// Whether other machines may have the same files.
-    pub(super) is_shared: bool,
-    pub(super) has_data: bool,
-}
-
-impl Location {
-    /// Blocks.
-    pub(super) fn of(path: &Path) -> io::Result<Self> {
-        // NFS, CIFS, SMB2, Ceph, 9p and FUSE.
-        const SHARED: [i128; 6] =
-            [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x6573_5546];
-        let nearest =
-            path.ancestors().find(|above| above.exists()).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Self {
-            is_shared: SHARED.contains(&rustix::fs::statfs(nearest)?.f_type.into()),
-            has_data: path.is_file()
-                || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()),
-        })
-    }
-}
-
 /// Returns the notices. `user` is set if the request came from a user of this host.
 pub(super) async fn run(
     backups: &Backups,

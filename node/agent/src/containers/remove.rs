@@ -82,7 +82,12 @@ impl Containers {
         {
             return self
                 .jobs
-                .remove_job(principal, id.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
+                .remove_job(
+                    principal,
+                    id.to_string(),
+                    RemoveQuery { wait_s: 0, volumes: with_volumes },
+                    Ack::Local,
+                )
                 .await
                 .map(drop);
         }
@@ -142,7 +147,12 @@ impl Containers {
             return Ok(());
         } else if let Some(job) = job {
             self.jobs
-                .remove_job(principal, job.to_string(), RemoveQuery { wait_s: 0 }, Ack::Local)
+                .remove_job(
+                    principal,
+                    job.to_string(),
+                    RemoveQuery { wait_s: 0, volumes: with_volumes },
+                    Ack::Local,
+                )
                 .await?;
         }
         if let Some(job) = job {

@@ -37,7 +37,7 @@ pub(super) fn build(
     let volumes = VolumeManager::new(&agent, &images);
     let network = NetworkManager::new(&agent, overlay);
     let launcher = Launcher::new(&agent, &images, &volumes, &network, opened);
-    let jobs = JobManager::new(&agent, &images, &network);
+    let jobs = JobManager::new(&agent, &images, &network, &volumes);
     let containers = Containers::new(&agent, &images, &jobs);
     let kubernetes = Kubernetes::new(&agent, &images, &jobs, &volumes, &network);
     let frameworks = Frameworks::new(&agent, &images, &jobs, &volumes, &launcher, connections);

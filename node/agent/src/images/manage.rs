@@ -248,14 +248,18 @@ impl ImageManager {
         Ok(ImageDetail { image, config, unheard, differs })
     }
 
-    /// `DELETE /v1/images`: on all nodes that have it, or on none where a task runs from it or a
+    /// `DELETE /v1/images`: on each node that is meant, or on none where a task runs from it or a
     /// job may start one, or where the name stands for several images.
     pub(crate) async fn remove_image(
         &self,
         principal: &Principal,
-        RemoveImageQuery { name, force, all_versions }: RemoveImageQuery,
+        RemoveImageQuery { name, force, all_nodes, all_versions }: RemoveImageQuery,
     ) -> Result<RemovedImages, ServiceError> {
-        let census = census::take(self, Whom::All, Some(&name)).await?;
+        let mut census = census::take(self, Whom::All, Some(&name)).await?;
+        let (is_local, me) = (!all_nodes && !all_versions, self.agent.facts.node);
+        let others = census.held.extract_if(.., |(node, ..)| is_local && *node != me);
+        let kept_on: Vec<_> =
+            others.filter(|(.., images)| !images.is_empty()).map(|(_, node, _)| node).collect();
         let reference: Option<Reference> = name.parse().ok();
         let is_named =
             |names: &[Reference]| reference.as_ref().is_some_and(|it| names.contains(it));
@@ -282,7 +286,15 @@ impl ImageManager {
                 having.push((*node, node_name.clone()));
             }
         }
-        if having.is_empty() {
+        if having.is_empty() && !kept_on.is_empty() {
+            let complaint = Complaint::new(
+                "no_such_image",
+                format!("{name} is not on {}", self.agent.facts.name),
+            )
+            .because(format!("it is on {}", kept_on.join(", ")))
+            .hint("`starling image rm --all-nodes` removes it there");
+            return Err(ServiceError::new(ErrorKind::NotFound, complaint));
+        } else if having.is_empty() {
             return Err(near::hinted(self, &name, unknown(&name, census.unheard)).await);
         }
         // The images of one index are one version.
@@ -316,7 +328,8 @@ impl ImageManager {
             move |images| images.remove(&name, force)
         })
         .await;
-        removed.failed.extend(census.unheard);
+        removed.failed.extend(census.unheard.into_iter().filter(|_| !is_local));
+        removed.kept_on = kept_on;
         self.agent.audit(principal, "remove_image", &name);
         Ok(removed)
     }
@@ -327,7 +340,8 @@ impl ImageManager {
         principal: &Principal,
         wish: Prune,
     ) -> Result<RemovedImages, ServiceError> {
-        let nodes = self.agent.store.look(|core, now| core.presences(now.moment)).await?;
+        let mut nodes = self.agent.store.look(|core, now| core.presences(now.moment)).await?;
+        nodes.retain(|node| node.me || wish.all_nodes);
         let (ready, silent): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.me || node.is_ready);
         let unused = wish.unused_s.map_or(String::new(), |s| format!("&unused_s={s}"));
@@ -436,7 +450,8 @@ fn several(name: &str, versions: &BTreeMap<Digest, Vec<String>>) -> ServiceError
     let complaint = versions.iter().fold(complaint, |complaint, (id, nodes)| {
         complaint.because(format!("{} on {}", id.short(), nodes.join(", ")))
     });
-    let hint = "starling image rm ID   removes one of them; --all-versions   untags them all";
+    let hint =
+        "starling image rm --all-nodes ID   removes one of them; --all-versions   untags them all";
     ServiceError::new(ErrorKind::Conflict, complaint.hint(hint))
 }
 

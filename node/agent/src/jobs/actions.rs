@@ -83,7 +83,13 @@ impl JobManager {
         request: DispatchRequest,
     ) -> Result<(Completion, Accepted), ServiceError> {
         let template = self.inspect_job(principal, job).await?;
-        let submission = request.submission(&template).map_err(ServiceError::conflict)?;
+        let mut submission = request.submission(&template).map_err(ServiceError::conflict)?;
+        let job = template.view.id;
+        let inherit = move |core: &starling_core::Core, _| {
+            super::host_paths::inherit(core, job, &mut submission.spec);
+            submission
+        };
+        let submission = self.agent.store.look(inherit).await?;
         let is_granted =
             submission.spec.groups.iter().any(|group| {
                 group.host_grant.is_some_and(|grant| grant.node == self.agent.facts.node)

@@ -22,7 +22,7 @@ use starling_core::Core;
 use starling_core::promise::Promise;
 use starling_core::view::{NodeView, Question};
 
-use super::{JobManager, take};
+use super::{JobManager, host_paths, take};
 use crate::access::Principal;
 use crate::error::validation::{bad, check};
 use crate::error::{Gone, ServiceError, refusal};
@@ -70,6 +70,9 @@ pub(crate) async fn predict(
     let Proposal { mut spec, job: old } = proposal;
     take(&mut spec, None);
     check(&spec)?;
+    let current = move |core: &Core, _| Some(core.state().spec_of(&old?)?.1.clone());
+    let current = manager.agent.store.look(current).await?;
+    host_paths::settle(manager, old.zip(current.as_ref()), &mut spec).await?;
     let job = old.unwrap_or_else(|| JobId::new(rand::random()));
     let wanted = with_image_volumes(manager, spec.clone()).await;
     let (vetted, before, nodes) = manager

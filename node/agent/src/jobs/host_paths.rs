@@ -1,4 +1,5 @@
-//! Refuses an update that needs a host path which its nodes lack.
+//! Decides which node a job's host paths refer to, and refuses an update that needs a path which its
+//! nodes lack.
 //!
 //! Bids do not cover paths, so the old replica would stop before a node found that out. A node that
 //! does not answer counts as having them.
@@ -9,6 +10,7 @@ use std::time::Duration;
 use axum::Json;
 use futures::future::join_all;
 use gossip_core::container::{MountSpec, RootSpec};
+use gossip_core::fact::NodeCard;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::spec::{GroupSpec, JobSpec};
 use starling_api::text::few;
@@ -17,6 +19,7 @@ use starling_core::Core;
 
 use super::JobManager;
 use crate::error::ServiceError;
+use crate::host::launch::request::is_empty_and_local;
 use crate::peer;
 use crate::peer::http::decode_reply;
 
@@ -24,7 +27,78 @@ pub(crate) const PATH: &str = "/v1/local/host-paths";
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The paths that a node does not create.
+/// Sets the source nodes of a spec. `old` is the job that it updates or continues.
+pub(super) async fn settle(
+    manager: &JobManager,
+    old: Option<(JobId, &JobSpec)>,
+    spec: &mut JobSpec,
+) -> Result<(), ServiceError> {
+    for at in 0..spec.groups.len() {
+        let mut node = None;
+        if spec.needs_source_node(&spec.groups[at]) {
+            let (new, old) = (spec.clone(), old.map(|(job, old)| (job, old.clone())));
+            let choose = move |core: &Core, _| {
+                let old = old.as_ref().map(|(job, old)| (*job, old));
+                source_node(core, old, &new, &new.groups[at])
+            };
+            node = manager.agent.store.look(choose).await?;
+        }
+        let group = &mut spec.groups[at];
+        group.source_node = node;
+        if let Some(before) = old.and_then(|(_, old)| old.group(&group.name)) {
+            group.sources_without_data.clone_from(&before.sources_without_data);
+        } else if node == Some(manager.agent.facts.node) && group.selects_nodes() {
+            for path in Vec::from_iter(group.host_paths().map(str::to_owned)) {
+                if is_empty_and_local(&path).await {
+                    group.sources_without_data.insert(path);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// This node, unless the group already has data elsewhere. `None` leaves each replica where it is.
+fn source_node(
+    core: &Core,
+    old: Option<(JobId, &JobSpec)>,
+    spec: &JobSpec,
+    group: &GroupSpec,
+) -> Option<NodeId> {
+    // A dispatch or a rollback brings its own. A spec from another cluster names no member.
+    let given = group.source_node.filter(|node| core.state().node(node).is_some());
+    let first = given.or(Some(core.me()));
+    let Some((job, old, before)) =
+        old.and_then(|(job, old)| Some((job, old, old.group(&group.name)?)))
+    else {
+        return first;
+    };
+    let becomes_tied = spec.is_tied_by_paths(group) && !old.is_tied_by_paths(before);
+    if old.needs_source_node(before) && !becomes_tied {
+        return before.source_node;
+    }
+    if !before.has_host_paths() && !before.keeps_files() && before.volumes().next().is_none() {
+        return first;
+    }
+    match Vec::from_iter(core.used_nodes(job, before))[..] {
+        [] => before.pinned_node().or(before.source_node).or(first),
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
+/// Makes a copy of a job's spec refer to the same paths as that job.
+pub(crate) fn inherit(core: &Core, job: JobId, copy: &mut JobSpec) {
+    let Some((_, original)) = core.state().spec_of(&job) else { return };
+    for group in &mut copy.groups {
+        let Some(before) = original.group(&group.name).filter(|old| old.has_host_paths()) else {
+            continue;
+        };
+        group.source_node = before.source_node.or_else(|| core.used_nodes(job, before).pop_first());
+    }
+}
+
+/// The paths that no node creates.
 fn required(group: &GroupSpec) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for container in group.tasks.iter().filter_map(|task| task.run.container()) {
@@ -67,17 +141,37 @@ pub(crate) async fn lacking(
     decode_reply(status, &body).ok()?
 }
 
+/// A node that may run the new version of a group.
+struct Candidate {
+    node: NodeId,
+    name: String,
+    is_holder: bool,
+}
+
 /// The nodes that may run the new version. None if no replica is at stake.
-fn candidates(core: &Core, job: JobId, group: &GroupSpec, stays: bool) -> Vec<(NodeId, String)> {
+fn candidates(core: &Core, job: JobId, group: &GroupSpec) -> Vec<Candidate> {
     let holders: BTreeSet<_> =
         core.state().claims_in(job, &group.name).map(|(node, _)| node).collect();
     let eligible = core.state().nodes().filter(|(node, card)| {
-        (if stays { holders.contains(node) } else { !holders.is_empty() })
+        !holders.is_empty()
             && !core.is_lost(node)
             && group.may_be_on(node, card)
             && (card.trusts_jobs || group.needs_trust(node).is_none())
     });
-    eligible.map(|(node, card)| (*node, card.name.clone())).collect()
+    let describe = |(node, card): (&NodeId, &NodeCard)| Candidate {
+        node: *node,
+        name: card.name.clone(),
+        is_holder: holders.contains(node),
+    };
+    eligible.map(describe).collect()
+}
+
+/// The bind sources that an update brings into use, and that only the submitting node would create.
+fn unproven(spec: &JobSpec, before: &GroupSpec, group: &GroupSpec) -> BTreeSet<String> {
+    let may_move = before.constraints != group.constraints;
+    let is_new = |path: &&str| may_move || before.host_paths().all(|old| old != *path);
+    let paths = group.host_paths().filter(|_| spec.needs_source_node(group)).filter(is_new);
+    &paths.map(str::to_owned).collect() - &group.sources_to_create
 }
 
 pub(super) async fn check(
@@ -85,18 +179,27 @@ pub(super) async fn check(
     (job, old): (JobId, &JobSpec),
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
+    let me = manager.agent.facts.node;
     for group in &spec.groups {
         let Some(before) = old.group(&group.name) else { continue };
-        let paths = &required(group) - &required(before);
-        if paths.is_empty() {
+        let here = &required(group) - &required(before);
+        let elsewhere = &here | &unproven(spec, before, group);
+        if elsewhere.is_empty() {
             continue;
         }
-        let (stays, group) = (before.keeps_files() && group.keeps_files(), group.clone());
-        let nodes =
-            manager.agent.store.look(move |core, _| candidates(core, job, &group, stays)).await?;
-        let paths = &paths;
-        let answers = nodes.iter().map(|(node, name)| async move {
-            let path = lacking(manager, *node, paths).await?;
+        let copy = group.clone();
+        let mut nodes =
+            manager.agent.store.look(move |core, _| candidates(core, job, &copy)).await?;
+        let is_tied = spec.is_tied_by_paths(group);
+        let stays = (is_tied || (before.keeps_files() && group.keeps_files()))
+            && nodes.iter().any(|candidate| candidate.is_holder);
+        nodes.retain(|candidate| candidate.is_holder || !stays);
+        let (here, elsewhere) = (&here, &elsewhere);
+        let answers = nodes.iter().map(|Candidate { node, name, is_holder }| async move {
+            let creates = *node == me
+                && (is_tied || *is_holder)
+                && group.source_node.is_none_or(|source| source == me);
+            let path = lacking(manager, *node, if creates { here } else { elsewhere }).await?;
             Some(format!("{name} has no {path}"))
         });
         let failures: Vec<_> = join_all(answers).await.into_iter().flatten().collect();

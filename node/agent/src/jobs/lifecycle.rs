@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
-use gossip_core::spec::{GroupSpec, JobSpec};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
 use starling_api::access::Role;
 use starling_api::query::{RemoveQuery, StopQuery};
+use starling_api::text::few;
 use starling_api::types::{Accepted, Complaint, Durable, Launched};
 use starling_core::Core;
 use starling_core::effect::{Ack, JobEdit};
@@ -137,10 +138,11 @@ impl JobManager {
         &self,
         principal: &Principal,
         text: String,
-        RemoveQuery { wait_s }: RemoveQuery,
+        RemoveQuery { wait_s, volumes }: RemoveQuery,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         let job = find::job(self, (principal, Role::Deployer), &text).await?;
+        let kept = if volumes { Vec::new() } else { self.keep_volumes(principal, job).await? };
         let mut retries = Retries::default();
         let mut accepted = loop {
             let result = self
@@ -155,6 +157,12 @@ impl JobManager {
                 break result?;
             }
         };
+        if !kept.is_empty() {
+            accepted.notices.push(format!(
+                "its anonymous volumes stay until `volume rm` or `volume prune`: {}",
+                few(kept).join(", ")
+            ));
+        }
         if wait_s > 0 {
             let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
             let left = left(self, job, limit).await?;
@@ -170,6 +178,54 @@ impl JobManager {
         }
         Ok((Completion::Accepted, accepted))
     }
+
+    /// Saves the anonymous volumes that a job's removal would delete, or fails. Returns their references.
+    async fn keep_volumes(
+        &self,
+        principal: &Principal,
+        job: JobId,
+    ) -> Result<Vec<String>, ServiceError> {
+        let at_stake = move |core: &Core, _| {
+            let state = core.state();
+            let (_, spec) =
+                state.spec_of(&job).filter(|(_, spec)| !has_disposable_volumes(spec))?;
+            let mut later =
+                state.lineage(&job).into_iter().skip_while(|other| *other != job).skip(1);
+            let is_last = later.all(|other| state.job(&other).is_none_or(|intent| intent.removed));
+            is_last.then(|| {
+                (state.origin(&job), has_unlisted_volumes(spec), spec.has_anonymous_volumes())
+            })
+        };
+        let Some((origin, is_unlisted, has_any)) = self.agent.store.look(at_stake).await? else {
+            return Ok(Vec::new());
+        };
+        self.agent.admission(principal, move |rules| rules.existing_job(&job)).await??;
+        if is_unlisted {
+            let complaint =
+                Complaint::new("anonymous_volumes", "cannot keep the job's anonymous volumes")
+                    .because("those of a global service or an array do not outlive it")
+                    .hint("delete them with --volumes, or keep them with `starling stop`");
+            return Err(ServiceError::conflict(complaint));
+        }
+        self.volumes.keep_anonymous(origin, has_any).await
+    }
+}
+
+/// As with `docker run --rm` and under Kubernetes, these volumes always go with their task.
+fn has_disposable_volumes(spec: &JobSpec) -> bool {
+    let mut tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+    spec.remove
+        || spec.run_of.is_some()
+        || spec.schedule.is_some()
+        || tasks.any(|task| task.pod.is_some())
+}
+
+/// No node records the anonymous volumes of these jobs.
+fn has_unlisted_volumes(spec: &JobSpec) -> bool {
+    spec.groups.iter().any(|group| {
+        group.has_anonymous_volumes()
+            && (spec.global || (spec.kind == JobKind::Batch && group.count > 1))
+    })
 }
 
 pub(super) async fn wait_until_stopped(

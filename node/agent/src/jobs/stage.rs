@@ -57,6 +57,7 @@ impl JobManager {
                 spec.reference()
             )]
         } else {
+            host_paths::settle(self, None, &mut spec).await?;
             check_references(self, &spec, commit).await?;
             spec = versions::pin(&self.agent, spec).await?;
             // From here on the job means content, whatever its images' names come to mean.
@@ -132,6 +133,7 @@ impl JobManager {
         spec.owner.clone_from(&old.owner);
         // An admin who sets the priority takes the responsibility for it.
         spec.confined = old.confined && spec.priority == old.priority;
+        host_paths::settle(self, Some((job, &old)), &mut spec).await?;
         keep_pulls(&mut spec, &old);
         keep_volume_marks(&mut spec, &old);
         notices.extend(grants::settle(&self.agent, principal, Some(job), &mut spec).await?);
@@ -199,6 +201,7 @@ impl JobManager {
             .look(move |core, _| Some(core.state().spec_of(&job)?.1.clone()))
             .await?;
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, old.as_ref()).await?);
+        host_paths::settle(self, old.as_ref().map(|old| (job, old)), &mut spec).await?;
         crate::network::check_conflicts(&self.network, &spec).await?;
         check_project(self, &spec).await?;
         take(&mut spec, None);

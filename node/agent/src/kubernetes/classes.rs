@@ -93,6 +93,14 @@ fn free_volumes(reader: Reader<'_>, is_named: bool) -> Vec<Arc<Document>> {
 /// Whether a claim or an Ingress has missed a volume or a class, because another node wrote that.
 pub(super) fn is_unbound(reader: Reader<'_>, Document { value: object, .. }: &Document) -> bool {
     let notes = Notes::of(object);
+    if notes.awaits_class
+        && storage::has_known_class(
+            object,
+            &values(&documents(reader, [Resource::StorageClass], None)),
+        )
+    {
+        return true;
+    }
     if storage::awaits_volume(object) {
         return storage::find_volume(
             object,
@@ -122,16 +130,30 @@ pub(super) async fn bind_claim(
     let volumes = kubernetes.cluster_objects(Resource::PersistentVolume).await?;
     if let Some(old) = old {
         storage::check_change(old, claim, &values(&classes), notes)?;
-    } else if storage::is_static(claim, &values(&volumes)) {
-        kubernetes.require_upgrade("spec.volumeName: a PersistentVolume").await?;
-        // A volume of that name is not this claim's.
-        (notes.author, notes.is_static, notes.keeps_volume) = (write.author(), true, true);
-    } else {
+    }
+    if old.is_none() || notes.awaits_class {
         let volume =
             kubernetes.volumes.find_volume(&(namespace.to_owned(), name.to_owned())).await?;
-        is_adopted = volume.is_some_and(|volume| volume.copies.iter().any(|copy| copy.is_needed()));
-        notes.keeps_volume = is_adopted;
-        storage::apply_class(claim, &values(&classes), notes);
+        let has_data =
+            volume.is_some_and(|volume| volume.copies.iter().any(|copy| copy.is_needed()));
+        let is_static = storage::is_static(claim, &values(&volumes));
+        notes.awaits_class =
+            !is_static && !has_data && !storage::has_known_class(claim, &values(&classes));
+        notes.is_static = is_static || notes.awaits_class;
+        // A volume of that name is not a static claim's.
+        notes.keeps_volume = notes.is_static || has_data;
+        if !notes.is_static {
+            is_adopted = has_data;
+            storage::apply_class(claim, &values(&classes), notes);
+        } else if old.is_none() {
+            let field = if is_static {
+                "spec.volumeName: a PersistentVolume"
+            } else {
+                "spec.storageClassName: an unknown class"
+            };
+            kubernetes.require_upgrade(field).await?;
+            notes.author = write.author();
+        }
     }
     if notes.share.is_none() && (notes.is_static || (old.is_none() && !is_adopted)) {
         let author = if notes.is_static { notes.author } else { write.author() };
@@ -141,6 +163,7 @@ pub(super) async fn bind_claim(
         if let Some(volume) = storage::find_volume(claim, &values(&free), author) {
             (notes.share, notes.is_static, notes.keeps_volume) =
                 (Some(Export::of_volume(volume)?), true, true);
+            notes.awaits_class = false;
             claim["spec"]["volumeName"] = meta(volume, "name").into();
         }
     }
@@ -182,7 +205,7 @@ pub(super) async fn update_related(
     let own = write.kubernetes.agent.own_principal();
     let (resource, principal) = match write.target.resource {
         Resource::IngressClass => (Resource::Ingress, write.principal),
-        Resource::PersistentVolume => (Resource::Claim, write.principal),
+        Resource::PersistentVolume | Resource::StorageClass => (Resource::Claim, write.principal),
         Resource::Claim => (Resource::PersistentVolume, &own),
         _ => return Ok(Vec::new()),
     };

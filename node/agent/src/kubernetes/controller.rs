@@ -83,7 +83,11 @@ impl Work {
                 {
                     let shared = documents(
                         reader,
-                        [Resource::PersistentVolume, Resource::IngressClass],
+                        [
+                            Resource::PersistentVolume,
+                            Resource::StorageClass,
+                            Resource::IngressClass,
+                        ],
                         None,
                     );
                     let due =

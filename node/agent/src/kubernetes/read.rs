@@ -101,7 +101,7 @@ pub(super) fn sources(resource: Resource) -> impl Iterator<Item = Resource> {
         Resource::Namespace => true,
         Resource::PersistentVolume => [resource, Resource::Claim].contains(source),
         Resource::Pod => source.is_workload(),
-        Resource::Event => source.is_workload() || *source == resource,
+        Resource::Event => source.is_workload() || [resource, Resource::Claim].contains(source),
         Resource::DisruptionBudget => {
             source.is_workload() || [resource, Resource::StatefulSet].contains(source)
         }

@@ -206,6 +206,7 @@ impl Kubernetes {
                         released::convert(&new.spec, dependencies).ok_or_else(needs_upgrade)?;
                 }
                 super::stateful::reuse_images(self, principal, &mut new.spec).await?;
+                super::host_paths::set_source_node(&self.agent, object, &mut new.spec).await?;
                 // Nodes that start the same waiting object submit the same job.
                 let key = format!(
                     "{} {}",

@@ -19,7 +19,7 @@ use starling_api::frameworks::kubernetes::admission::{self, Admitted};
 use starling_api::frameworks::kubernetes::machinery::managed::Manager;
 use starling_api::frameworks::kubernetes::notes::{Author, Notes};
 use starling_api::frameworks::kubernetes::status::{Snapshot, VERSION_UNIT};
-use starling_api::frameworks::kubernetes::workloads::{job_name, translate};
+use starling_api::frameworks::kubernetes::workloads::{host_paths, job_name, template, translate};
 use starling_api::frameworks::kubernetes::{
     Resource, applied, budgets, is_terminating, meta, secrets, storage, value_kind, values_of,
 };
@@ -156,8 +156,9 @@ impl<'a> Write<'a> {
         }
         let done = listed.map_or(Done::Started, |present| {
             let before = Notes::of(&present.stored.value);
-            let is_rebound =
-                before.share != notes.share || before.foreign_class != notes.foreign_class;
+            let is_rebound = before.share != notes.share
+                || before.awaits_class != notes.awaits_class
+                || before.foreign_class != notes.foreign_class;
             if present.admitted == object && !is_rebound { Done::Unchanged } else { Done::Updated }
         });
         let mut document = object.clone();
@@ -307,6 +308,10 @@ impl<'a> Write<'a> {
         let differs = |path| {
             present.is_none_or(|present| present.admitted.pointer(path) != object.pointer(path))
         };
+        let has_paths = |object| host_paths(template(object)).next().is_some();
+        if has_paths(object) && present.is_none_or(|present| !has_paths(&present.admitted)) {
+            notes.source_node.get_or_insert(self.kubernetes.agent.facts.node);
+        }
         if resource == Resource::StatefulSet && differs("/spec") {
             let author = self.author();
             notes.author =

@@ -83,6 +83,8 @@ impl Syslog {
         principal: &Principal,
         settings: Option<SyslogSettings>,
     ) -> Result<Accepted, ServiceError> {
+        let old = self.settings().await?;
+        let settings = settings.map(|new| new.over(old));
         if let Some(settings) = &settings {
             settings.server().map_err(ServiceError::invalid)?;
             let is_valid = |ca: &str| {

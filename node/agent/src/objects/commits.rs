@@ -12,12 +12,14 @@ use starling_api::types::Accepted;
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
-use crate::peer::host_ports;
+use crate::peer::{host_ports, majority};
 use crate::store::admission::{Admission, NewPorts};
-use crate::store::{Commit, Retries};
+use crate::store::layouts::ProjectName;
+use crate::store::{Commit, Reader, Retries};
 
 impl Agent {
-    /// Stores a commit if the caller may make it, and records who did.
+    /// Stores a commit if the caller may make it, and records who did. A user's change of a project
+    /// with several copies also needs the majority of its volume.
     pub(crate) async fn commit(
         &self,
         principal: &Principal,
@@ -25,7 +27,21 @@ impl Agent {
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
         let operations = commit.operations.clone();
-        let reviewed = self.admission(principal, |rules| rules.commit(commit)).await??;
+        let needs_majority = !commit.replaces_node && *principal != self.own_principal();
+        let caller = principal.clone();
+        let review = move |reader: Reader<'_>| {
+            let state = reader.core.state();
+            let mut volumes =
+                Vec::from_iter(commit.projects(state).iter().map(ProjectName::volume));
+            volumes.retain(|(namespace, name)| {
+                needs_majority && state.mirror_named(namespace, name).is_some()
+            });
+            Admission::new(reader, &caller).commit(commit).map(|reviewed| (reviewed, volumes))
+        };
+        let (reviewed, volumes) = self.store.read(review).await??;
+        for volume in volumes {
+            majority::confirm(self, volume).await?;
+        }
         let hosts = host_ports::ask_all(self, &reviewed.ports().list()).await?;
         let accepted = self.store.commit(reviewed.admit(&hosts)?, ack).await?;
         operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));

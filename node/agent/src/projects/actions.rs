@@ -257,6 +257,7 @@ impl Projects {
             ProjectName::parse(principal, name)?,
             self.operator(principal, translate, request.timeout_s),
         );
+        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
         let mut members = self.members(principal, &project, None).await?;
         let dependencies = |member: &Member| {
             let deployed =
@@ -343,7 +344,7 @@ impl Projects {
         if let Some(home) =
             self.known_home(&project).await?.filter(|_| request.action == Action::Down)
         {
-            self.record_home(principal, &project, &home, &BTreeSet::new()).await?;
+            self.record_home(principal, &project, (&home, None), &BTreeSet::new()).await?;
         }
         if !starts {
             order.reverse();

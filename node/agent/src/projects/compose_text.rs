@@ -41,6 +41,7 @@ impl ComposeText {
         };
         let parse = move || Project::of_text(&text, name, variables).map_err(ServiceError::invalid);
         let project = projects.parser.run(parse).await?;
+        super::check_job_count(project.services().count() + from.jobs.len() + from.specs.len())?;
         let view = projects.inspect_project(principal, &project.name).await?;
         let (node, is_forced) =
             (projects.agent.facts.node, from.recreate == Some(Recreate::Always));
@@ -73,7 +74,7 @@ impl ComposeText {
             .and_then(|stack| stack.check_self_contained().map(|()| stack))
             .map_err(ServiceError::invalid)?;
         let unreadable =
-            |_: &_| Err(std::io::Error::other("the agent cannot read the caller's files"));
+            |_: &_, _| Err(std::io::Error::other("the agent cannot read the caller's files"));
         let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
         let warnings = [stack.warnings.clone(), project.warnings].concat();
         let mut request =

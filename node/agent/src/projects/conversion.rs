@@ -1,7 +1,8 @@
 //! Moves a project's data to where an `up` expects it: stop its users, copy, commit.
 //!
 //! The commit is one write of the project's layout. Before it the old places are live, and after it the
-//! new. The `up` stays on this node's disk until it has ended, and is repeated after a crash.
+//! new. The `up` stays on this node's disk until it has ended, and is repeated after a crash or a
+//! partition.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -12,7 +13,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
-use starling_api::file::project::{ProjectRecord, Record, Replace, StorageRecord, UpRequest};
+use starling_api::file::project::{
+    ProjectRecord, Record, Replace, StorageRecord, UpEvent, UpRequest,
+};
 use starling_api::file::storage::{self, Layout, Move, Original, Reservation};
 use starling_api::types::Complaint;
 use starling_api::volumes::replication::ReplicationRequest;
@@ -384,6 +387,32 @@ impl Conversion {
         Ok(Vec::from_iter((!outdated.is_empty() && !self.request.is_imported).then_some(notice)))
     }
 
+    /// Repeats the `up` once its volume is available, unless another command has taken over.
+    pub(super) async fn resume(
+        &self,
+        projects: &Projects,
+        translate: Translate,
+    ) -> Result<(), ServiceError> {
+        loop {
+            tokio::time::sleep(RESUME_EVERY).await;
+            let is_available = projects.tree(&self.principal, &self.project).await.is_ok();
+            if self.record(projects).await?.conversion != Some(self.id) {
+                let _absent = fs::remove_file(self.file(projects));
+                return Ok(());
+            } else if is_available {
+                break;
+            }
+        }
+        let mut events = projects.roll_out(self.clone(), Default::default(), Vec::new(), translate);
+        while let Some(event) = events.recv().await {
+            if let UpEvent::Failed { error, .. } = event {
+                let (project, error) = (&self.project.name, error.one_line());
+                tracing::warn!(project, error, "cannot finish the conversion");
+            }
+        }
+        Ok(())
+    }
+
     /// Ends the replication of a project with one copy. Returns a notice.
     pub(super) async fn finish(&self, projects: &Projects) -> Result<Option<String>, ServiceError> {
         let record = self.record(projects).await?;
@@ -415,41 +444,16 @@ impl Conversion {
     }
 }
 
-/// Repeats each `up` that a crash has interrupted, once its volume is available.
+/// Repeats each `up` that a crash has interrupted.
 pub(crate) async fn resume(projects: Projects, translate: Translate) -> Result<(), ServiceError> {
     let directory = projects.agent.facts.data.join(UNFINISHED);
     for path in Vec::from_iter(
         directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
     ) {
-        let saved =
-            fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok());
-        while let Some(conversion) = &saved {
-            tokio::time::sleep(RESUME_EVERY).await;
-            let is_available =
-                projects.tree(&conversion.principal, &conversion.project).await.is_ok();
-            if conversion.record(&projects).await?.conversion != Some(conversion.id) {
-                break;
-            } else if is_available {
-                let mut events = projects.roll_out(
-                    conversion.clone(),
-                    Default::default(),
-                    Vec::new(),
-                    translate,
-                );
-                while let Some(event) = events.recv().await {
-                    if let starling_api::file::project::UpEvent::Failed { error, .. } = event {
-                        tracing::warn!(
-                            project = conversion.project.name,
-                            error = error.one_line(),
-                            "cannot finish the conversion"
-                        );
-                    }
-                }
-                break;
-            }
-        }
-        if !projects.agent.stop.is_cancelled() {
-            let _absent = fs::remove_file(path);
+        match fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok())
+        {
+            Some(conversion) => conversion.resume(&projects, translate).await?,
+            None => _ = fs::remove_file(path),
         }
     }
     Ok(())

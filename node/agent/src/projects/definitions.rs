@@ -8,11 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use gossip_core::container::{Use, normalize_path};
+use runtime::input;
+use starling_api::file::FILE_BYTES_MAX;
 
 use crate::host::grants::Grants;
 
 const FILES_MAX: usize = 64;
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn record(
     grants: &Grants,
@@ -41,11 +42,12 @@ fn find(
     let mut all = BTreeSet::new();
     while let Some(path) = queue.pop_front().filter(|_| all.len() < FILES_MAX) {
         let text = normalize_path(&path.to_string_lossy());
-        let is_small =
-            path.metadata().is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX);
+        let is_small = path
+            .metadata()
+            .is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX as u64);
         let is_yaml = compose.contains(&path) || text.ends_with(".yaml") || text.ends_with(".yml");
         if is_small && path.is_absolute() && may_read(&text) && all.insert(text) && is_yaml {
-            let content = fs::read_to_string(&path).unwrap_or_default();
+            let content = input::read_text_file(&path, FILE_BYTES_MAX).unwrap_or_default();
             let words: BTreeSet<_> =
                 content.split(|c: char| c.is_whitespace() || "\"',[]{}".contains(c)).collect();
             let bases = [directory, path.parent().unwrap_or(directory)];

@@ -7,6 +7,7 @@ use gossip_core::container::is_guarded;
 use gossip_core::id::NodeId;
 use gossip_core::spec::PROJECT_LABEL;
 use starling_api::access::Role;
+use starling_api::file::checkout::Origin;
 use starling_api::file::compose::{seed_volume, unseed_steps};
 use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home};
 use starling_api::frameworks::docker::{Record, text};
@@ -77,11 +78,12 @@ impl Projects {
         &self,
         principal: &Principal,
         project: &ProjectName,
-        home: &Home,
+        (home, origin): (&Home, Option<Origin>),
         data_paths: &BTreeSet<String>,
     ) -> Result<(), ServiceError> {
         // Docker Compose creates its containers in parallel.
         let _alone = self.recording.lock().await;
+        self.check_origin(project, origin.as_ref()).await?;
         let local = principal
             .host_user
             .zip(home.directory.clone())
@@ -98,6 +100,10 @@ impl Projects {
                 principal,
                 (&project.namespace, &project.name),
                 |record: &mut starling_api::file::project::ProjectRecord| {
+                    if let Some(Origin { checkout, .. }) = &origin {
+                        record.checkouts = record.clone().known_checkouts();
+                        checkout.add_to(&mut record.checkouts);
+                    }
                     record.note_up(home, data_paths);
                     definitions.iter().for_each(|found| record.definitions.clone_from(found));
                 },
@@ -119,7 +125,16 @@ impl Projects {
         };
         let checkout =
             Some(PathBuf::from(text(&labels[DIRECTORY_LABEL]))).filter(|path| path.is_absolute());
-        let files = text(&labels[FILES_LABEL]).split(',').map(PathBuf::from).collect();
+        let files: Vec<_> = text(&labels[FILES_LABEL]).split(',').map(PathBuf::from).collect();
+        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
+        let mut origin = None;
+        if let Some(directory) = checkout.clone() {
+            origin =
+                Some(self.docker_origin(principal, &project, (directory, files.clone())).await?);
+            self.check_origin(&project, origin.as_ref())
+                .await
+                .map_err(super::checkouts::for_docker)?;
+        }
         let caller = Home {
             node: me,
             directory: checkout.clone().filter(|_| principal.host_user.is_some()),
@@ -182,7 +197,7 @@ impl Projects {
                 super::preflight::check_successor(&self.agent, spec, &old).await?;
             }
         }
-        self.record_home(principal, &project, &home, &data_paths).await
+        self.record_home(principal, &project, (&home, origin), &data_paths).await
     }
 
     /// The directory would silently stand in for the volume that has the data.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
-use gossip_core::spec::reference;
+use gossip_core::spec::{JobSpec, reference};
 use starling_api::file::project::{ProjectRecord, StorageRecord};
 use starling_api::types::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
 use starling_api::volumes::backups::BackupStatus;
@@ -160,8 +160,21 @@ impl Projects {
         if names.is_empty() {
             return Ok(None);
         }
-        let impact = self.agent.store.look(move |core, _| of_jobs(core, None, &planned)).await?;
+        let judge = move |core: &Core, _| {
+            planned.specs.iter_mut().for_each(|spec| assume_source_node(core, spec));
+            of_jobs(core, None, &planned)
+        };
+        let impact = self.agent.store.look(judge).await?;
         let is_own = |job: &JobImpact| names.contains(&reference(&job.namespace, &job.name));
         Ok(impact.verdict(is_own))
+    }
+}
+
+/// A new job's host paths will be those of this node.
+fn assume_source_node(core: &Core, spec: &mut JobSpec) {
+    let state = core.state();
+    let mut namesakes = state.jobs_named(&spec.name).filter_map(|job| state.spec_of(job));
+    if !spec.global && !namesakes.any(|(_, old)| old.namespace == spec.namespace) {
+        spec.groups.iter_mut().for_each(|group| _ = group.source_node.get_or_insert(core.me()));
     }
 }

@@ -156,6 +156,7 @@ impl Projects {
         wanted: Reservation,
     ) -> Result<VolumeReport, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
+        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
         self.reserve(principal, &project, self.project_home(principal, name).await?, wanted)
             .await?;
         Ok(VolumeReport { volumes: vec![project.qualified_volume()], notices: Vec::new() })

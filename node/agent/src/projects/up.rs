@@ -73,6 +73,9 @@ impl Projects {
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
+        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
+        let origin = request.origin.take();
+        self.check_origin(&project, origin.as_ref()).await?;
         self.check_home(principal, &project, &request.home, request.moves_home).await?;
         let mut warnings = self.check_data(principal, &project, &request).await?;
         warnings.extend(self.prepare(principal, &project, &mut request).await?);
@@ -86,8 +89,8 @@ impl Projects {
         self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
             .await?;
         let data_paths = services.values().flat_map(|service| service.spec.written_paths());
-        self.record_home(principal, &project, home, &data_paths.map(str::to_owned).collect())
-            .await?;
+        let data_paths = data_paths.map(str::to_owned).collect();
+        self.record_home(principal, &project, (home, origin), &data_paths).await?;
         conversion.begin(self).await?;
         Ok(self.roll_out(conversion, ack, warnings, translate))
     }
@@ -163,11 +166,21 @@ impl Projects {
                 }
                 Err(error) => UpEvent::Failed { service: String::new(), error: error.complaint() },
             };
-            let notice = Box::pin(conversion.finish(&projects))
-                .await
-                .unwrap_or_else(|error| Some(error.one_line()));
+            let finished = Box::pin(conversion.finish(&projects)).await;
+            let is_partitioned =
+                finished.as_ref().is_err_and(|error| error.code() == "no_majority");
+            let notice = match finished {
+                Err(_) if is_partitioned => {
+                    Some("the conversion resumes once this node reaches the others".to_owned())
+                }
+                finished => finished.unwrap_or_else(|error| Some(error.one_line())),
+            };
             rollout.warn(Vec::from_iter(notice)).await;
             rollout.tell(end).await;
+            drop(rollout);
+            if is_partitioned {
+                let _agent_stops = Box::pin(conversion.resume(&projects, translate)).await;
+            }
         };
         self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(run));
         receiver
@@ -233,6 +246,7 @@ fn check_request(
     if services.len() > JOBS_MAX {
         return Err(bad(format!("a project has at most {JOBS_MAX} services")));
     }
+    request.prerequisites.check_sizes().map_err(ServiceError::invalid)?;
     let mut names = BTreeMap::new();
     for (name, ServiceRequest { spec, dependencies, .. }) in services {
         if let Some(unknown) = starling_api::decode::unknown_in_spec(spec).into_iter().next() {

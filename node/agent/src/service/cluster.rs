@@ -41,6 +41,7 @@ impl Service {
                     name: facts.name.clone(),
                     cluster: facts.cluster,
                     version: env!("CARGO_PKG_VERSION").to_owned(),
+                    api_revision: starling_api::types::API_REVISION,
                     pid: std::process::id(),
                     started: facts.started,
                     addresses: facts.addresses.clone(),

@@ -100,7 +100,7 @@ async fn own(service: &Service, said: Description) -> Result<Described, ServiceE
     }
     let described = move |core: &Core, _| {
         let notices = drain
-            .map(|drain| staying(core, drain.leaves_files || drain.moves_volumes))
+            .map(|drain| staying(core, drain.leaves_files, drain.moves_volumes))
             .unwrap_or_default();
         Described { notices, ..as_known(core, core.me()) }
     };
@@ -131,13 +131,20 @@ fn as_known(core: &Core, node: NodeId) -> Described {
 }
 
 /// What goes on although the node is emptied.
-fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
+fn staying(core: &Core, leaves_files: bool, moves_volumes: bool) -> Vec<String> {
     let (mut keeping, mut batches) = (Vec::new(), Vec::new());
+    let (mut tied, mut stopping) = (Vec::new(), Vec::new());
     for it in core.allocations().values().filter(|it| it.stop.is_none()) {
         let slot = &it.claim.slot;
         let Some(spec) = core.state().spec(&it.generation.spec) else { continue };
         let name = format!("{}.{}", spec.reference(), slot.index);
-        if core.keeps_files(it) && !core.has_only_mirrors(spec, slot) && !leaves_files {
+        if core.path_home(slot) == Some(core.me()) {
+            if core.keeps_files(it) && !leaves_files { &mut tied } else { &mut stopping }
+                .push(name);
+        } else if core.keeps_files(it)
+            && !core.has_only_mirrors(spec, slot)
+            && !(leaves_files || moves_volumes)
+        {
             keeping.push(name);
         } else if spec.kind == JobKind::Batch {
             batches.push(name);
@@ -149,6 +156,14 @@ fn staying(core: &Core, leaves_files: bool) -> Vec<String> {
             "tasks with volumes stay on the node ({}); --move-volumes moves them with their data, --leave-files without",
             few(keeping).join(", ")
         ));
+    }
+    for (tasks, fate) in [(tied, "keep running here"), (stopping, "stop at the deadline")] {
+        if !tasks.is_empty() {
+            let tasks = few(tasks).join(", ");
+            notices.push(format!(
+                "tasks that mount a path of the node cannot move, and {fate} ({tasks})"
+            ));
+        }
     }
     if !batches.is_empty() {
         notices.push(format!("{} may keep running until the deadline", few(batches).join(", ")));

@@ -99,7 +99,7 @@ impl Service {
         principal.authorize_cluster(Role::Admin, "remove_node")?;
         let caller = principal.name.clone();
         let candidate = move |core: &Core, now: Now| {
-            candidate(core, now, find(core, now.moment, &text)?, query.force)
+            candidate(core, now, find(core, now.moment, &text)?, query)
         };
         let Candidate { view, outranks, volumes, mut notices } =
             self.parts.agent.store.look(candidate).await??;
@@ -206,7 +206,7 @@ fn candidate(
     core: &Core,
     now: Now,
     view: NodeView,
-    force: bool,
+    RemovalQuery { force, accept_loss, .. }: RemovalQuery,
 ) -> Result<Candidate, ServiceError> {
     let conflict = |complaint| ServiceError::new(ErrorKind::Conflict, complaint);
     if core.own_removal().is_some() {
@@ -253,6 +253,9 @@ fn candidate(
             }));
         }
         notices.push(format!("{} of its tasks are rescheduled if their policy allows", view.tasks));
+    }
+    if !volumes.is_empty() && !force && !accept_loss {
+        return Err(conflict(starling_api::volumes::unaccepted_loss(name, volumes)));
     }
     if view.rank == 0 {
         notices.push(format!("{name} founded this cluster, which continues without it"));

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use gossip_core::id::JobId;
-use gossip_core::quota::Quota;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
 use starling_api::member_types::NamespaceView;
+use starling_api::types::settings::QuotaChange;
 use starling_api::types::{Accepted, Complaint};
 use starling_core::Core;
 use starling_core::effect::{Ack, JobEdit};
@@ -46,15 +46,18 @@ impl Service {
         Ok(listing)
     }
 
-    /// `POST /v1/quotas/{namespace}`: what is not named has no bound from then on.
+    /// `POST /v1/quotas/{namespace}`: omitted limits stay.
     pub async fn set_quota(
         &self,
         principal: &Principal,
         namespace: String,
         ack: Ack,
-        quota: Quota,
+        change: QuotaChange,
     ) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "set_quota")?;
+        let name = namespace.clone();
+        let old = move |core: &Core, _| core.state().quota(&name).copied().unwrap_or_default();
+        let quota = change.over(self.parts.agent.store.look(old).await?);
         let spec = JobSpec::of_quota(namespace.clone(), quota);
         spec.check().map_err(|why| {
             ServiceError::invalid(Complaint::new("bad_quota", "invalid quota").because(why))

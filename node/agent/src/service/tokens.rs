@@ -51,6 +51,7 @@ impl Service {
         let view = token.filter(|it| it.hash == hash).map(|it| it.view);
         Ok(view.filter(|it| it.expires.is_none_or(|end| wall_now() < end)).map(|view| Principal {
             host_user: None,
+            process: None,
             account: None,
             name: view
                 .name

@@ -1,5 +1,6 @@
 //! Collects changes of documents, values and jobs, and stores them in one append.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -8,8 +9,11 @@ use gossip_core::codec;
 use gossip_core::id::JobId;
 use gossip_core::object::{Blob, Kind, ObjectName};
 use gossip_core::slot::Generation;
+use gossip_core::spec::JobSpec;
+use gossip_core::state::State;
 use serde::Serialize;
 use serde_json::Value;
+use starling_api::file::project::{ProjectRecord, Record as _, StorageRecord};
 use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::{Accepted, Complaint, Durable};
@@ -18,6 +22,7 @@ use starling_core::effect::{self, Ack, Ask, JobEdit, Kept, ObjectWrite, Reply};
 
 use super::Store;
 use super::admission::Admitted;
+use super::layouts::ProjectName;
 use crate::error::{ErrorKind, Gone, ServiceError, refusal};
 
 /// How often, and how far apart, a write is tried while others change the same things.
@@ -32,11 +37,50 @@ pub(crate) struct Commit {
     /// Each operation with its target, for the audit log. The last target names the commit.
     pub(crate) operations: Vec<(&'static str, String)>,
     pub(crate) notices: Vec<String>,
+    /// It replaces a dead node, without which a project may have no majority.
+    pub(crate) replaces_node: bool,
 }
 
 impl Commit {
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.objects.is_empty() && self.changes.jobs.is_empty()
+    }
+
+    /// The Compose projects whose jobs, records, secrets or configs it changes.
+    pub(crate) fn projects(&self, state: &State) -> BTreeSet<ProjectName> {
+        let of_spec = |spec: &JobSpec| {
+            Some(ProjectName {
+                namespace: spec.namespace.clone(),
+                name: spec.project()?.to_owned(),
+            })
+        };
+        let of_job = |edit: &JobEdit| {
+            let new = match edit {
+                JobEdit::Submit { spec, .. }
+                | JobEdit::SubmitOnce { spec, .. }
+                | JobEdit::SubmitStopped { spec, .. } => Some(&**spec),
+                JobEdit::Update { .. } | JobEdit::Stop(_) | JobEdit::Remove(_) => None,
+            };
+            new.or_else(|| Some(state.spec_of(&edit.job())?.1)).and_then(of_spec)
+        };
+        let of_record = |ObjectWrite { name: key, .. }: &ObjectWrite| {
+            let prefixes = [ProjectRecord::PREFIX, StorageRecord::PREFIX];
+            let name = prefixes.iter().find_map(|prefix| key.name.strip_prefix(prefix))?;
+            (key.kind == Collection::Projects.kind().as_str())
+                .then(|| ProjectName { namespace: key.namespace.clone(), name: name.to_owned() })
+        };
+        let of_jobs = self.changes.jobs.iter().filter_map(of_job);
+        let names = self.changes.objects.iter().map(|write| &write.name);
+        let is_value = |name: &&ObjectName| {
+            [Kind::Secret, Kind::Config].iter().any(|kind| name.kind == kind.as_str())
+        };
+        let users = names.filter(is_value).flat_map(|name| {
+            state.services().map(|(_, spec)| spec).filter(move |spec| {
+                spec.object_refs().any(|reference| reference.object(&spec.namespace) == *name)
+            })
+        });
+        let of_records = self.changes.objects.iter().filter_map(of_record);
+        of_jobs.chain(of_records).chain(users.filter_map(of_spec)).collect()
     }
 
     pub(crate) fn edit(&mut self, edit: JobEdit) {
@@ -132,7 +176,7 @@ impl Store {
         admitted: Admitted,
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
-        let Commit { mut changes, displaced, mut operations, notices } = admitted.into_commit();
+        let Commit { mut changes, displaced, mut operations, notices, .. } = admitted.into_commit();
         for write in displaced {
             let over_any = move |core: &Core, _| ObjectWrite {
                 expected: core.state().version_of(&write.name),

@@ -1,4 +1,4 @@
-//! Deletes the writable layers and anonymous volumes of removed jobs.
+//! Deletes the writable layers and anonymous volumes of removed jobs, except the volumes that were kept.
 //!
 //! A member that was unreachable may have started such a job again, so the members are asked first.
 
@@ -50,10 +50,16 @@ struct Garbage {
     /// Origins whose jobs nobody can start again.
     ephemeral: Vec<JobId>,
     restartable: Vec<JobId>,
+    /// Origins with a volume that stays. They lose only their layers.
+    keeping: BTreeSet<JobId>,
     can_confirm: bool,
 }
 
-fn garbage(reader: Reader<'_>, mut owners: BTreeSet<JobId>) -> Garbage {
+fn garbage(
+    reader: Reader<'_>,
+    mut owners: BTreeSet<JobId>,
+    with_layer: &BTreeSet<String>,
+) -> Garbage {
     let (core, state) = (reader.core, reader.core.state());
     let recorded = || {
         core.volume_copies().values().filter_map(|copy| Some((anonymous_owner(&copy.name)?, copy)))
@@ -80,13 +86,26 @@ fn garbage(reader: Reader<'_>, mut owners: BTreeSet<JobId>) -> Garbage {
     });
     let copies = unused.map(|(_, copy)| copy.id).collect();
     // The runtime deletes all directories of an owner, so the recorded ones must be gone first.
-    recorded().for_each(|(origin, _)| _ = owners.remove(&origin));
+    let mut keeping = BTreeSet::new();
+    for (origin, copy) in recorded() {
+        if copy.inherited && with_layer.contains(&origin.to_string()) {
+            keeping.insert(origin);
+        } else {
+            owners.remove(&origin);
+        }
+    }
     owners.retain(|origin| !usage.is_used(&Item::Storage(*origin)));
     let is_ephemeral = |spec: &JobSpec| spec.remove || spec.run_of.is_some();
     let (ephemeral, restartable) = owners
         .into_iter()
         .partition(|origin| state.spec_of(origin).is_some_and(|(_, spec)| is_ephemeral(spec)));
-    Garbage { copies, ephemeral, restartable, can_confirm: confirm::all_are_reachable(core) }
+    Garbage {
+        copies,
+        ephemeral,
+        restartable,
+        keeping,
+        can_confirm: confirm::all_are_reachable(core),
+    }
 }
 
 /// Returns whether nothing is left waiting.
@@ -94,8 +113,9 @@ async fn collect(launcher: &Launcher) -> Result<bool, ServiceError> {
     let failed = |error| crate::volumes::disk_error(&launcher.volumes, &error);
     let owners = launcher.agent.runtime.storage_owners().await.map_err(failed)?;
     let owners = owners.iter().filter_map(|owner| owner.parse().ok()).collect();
-    let Garbage { copies, ephemeral: mut doomed, mut restartable, can_confirm } =
-        launcher.agent.store.read(move |reader| garbage(reader, owners)).await?;
+    let with_layer = launcher.agent.runtime.layer_owners().await.map_err(failed)?;
+    let Garbage { copies, ephemeral: mut doomed, mut restartable, keeping, can_confirm } =
+        launcher.agent.store.read(move |reader| garbage(reader, owners, &with_layer)).await?;
     if can_confirm {
         let asked = restartable.len().min(confirm::ITEMS_MAX);
         let items = restartable[..asked].iter().copied().map(Item::Storage).collect();
@@ -108,6 +128,13 @@ async fn collect(launcher: &Launcher) -> Result<bool, ServiceError> {
         let with_data = launcher.agent.runtime.volume_owners().await.map_err(failed)?;
         doomed
             .extend(restartable.extract_if(.., |origin| !with_data.contains(&origin.to_string())));
+    }
+    let layers: BTreeSet<_> = doomed
+        .extract_if(.., |origin| keeping.contains(origin))
+        .map(|origin| origin.to_string())
+        .collect();
+    if !layers.is_empty() {
+        launcher.agent.runtime.remove_layers(layers).await.map_err(failed)?;
     }
     if !doomed.is_empty() {
         let owners = doomed.iter().map(JobId::to_string).collect();

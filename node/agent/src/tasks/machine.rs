@@ -113,10 +113,8 @@ pub(crate) async fn launch(
     }
     let here = here.with_grant(grant(&launcher, &launch).await);
     let request = async {
-        // After a move, an empty directory would silently stand in for the data left behind.
-        if !storage.has_moved {
-            request::create_sources(&launch.task, &here).await?;
-        }
+        let sources = bind_sources(&launcher, &launch, &storage).await;
+        request::create_sources(&launch.task, &sources, &here).await?;
         request::of(&launch, &here, task, &config).await
     };
     let mut request = match request.await {
@@ -205,6 +203,11 @@ pub(crate) async fn launch(
             Ok(paths) => sub_paths = paths,
             Err(end) => return Input::Ended { id, end },
         }
+    }
+    let leased = crate::volumes::directories::await_leases(&launcher.volumes, &id);
+    if under_way.stop.run_until_cancelled(leased).await.is_none() {
+        let reason = "it was stopped before its volume had a lease".to_owned();
+        return Input::Ended { id, end: TaskEnd::Lost { reason } };
     }
     // Last, so that a task which fails earlier leaves no new volume on this node.
     if let Err(error) =
@@ -395,6 +398,16 @@ pub(super) async fn end_of(runtime: &Runtime, task: &TaskId) -> Option<i32> {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(250));
     }
+}
+
+async fn bind_sources(launcher: &Launcher, launch: &Launch, storage: &Storage) -> request::Sources {
+    if !launch.task.mounts().iter().any(|mount| matches!(mount, MountSpec::Bind { .. })) {
+        return request::Sources::default();
+    }
+    let (launch, has_moved) = (launch.clone(), storage.has_moved);
+    let select =
+        move |core: &starling_core::Core, _| request::Sources::of(core, &launch, has_moved);
+    launcher.agent.store.look(select).await.unwrap_or_default()
 }
 
 /// Why a task did not start, told apart by who is to blame.

@@ -85,6 +85,11 @@ impl Upgrades {
             file.write_all(&chunk).await?;
             file.flush().await?;
         }
+        if length > ARCHIVE_BYTES_MAX {
+            fs::remove_file(partial).await?;
+            let why = "the archive is larger than 1 GiB; check that it is a release of Starling";
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+        }
         verify(partial, sha256).await?;
         file.sync_all().await?;
         fs::rename(partial, self.installation.archive(sha256)).await

@@ -19,7 +19,7 @@ use starling_core::effect::Ack;
 use starling_core::view::Listing;
 
 use super::holder::{self, Call};
-use super::{VolumeManager, problems, summary};
+use super::{VolumeManager, problems};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::{ErrorKind, ServiceError};
@@ -147,47 +147,6 @@ impl VolumeManager {
         self.delete(principal, &name, &copies, &query).await?;
         let notices = self.retired(&name).await?.into_iter().map(|copy| copy.notice).collect();
         Ok(VolumeReport { notices, ..self.changed(principal, "remove_volume", &name) })
-    }
-
-    /// Deletes, or only lists, the unused volumes whose copies are all current.
-    pub(crate) async fn prune_volumes(
-        &self,
-        principal: &Principal,
-        force: bool,
-    ) -> Result<VolumeReport, ServiceError> {
-        let mut report = VolumeReport::default();
-        for volume in self.list_volumes(principal, VolumesQuery::default()).await?.items {
-            let name = format!("{}/{}", volume.namespace, volume.name);
-            let is_plain = |it: &CopyView| {
-                (it.state == CopyRole::Current
-                    || (it.state == CopyRole::Moving && it.mirror.is_some()))
-                    && it.moving_to.is_none()
-            };
-            if !volume.used_by.is_empty() {
-                continue;
-            } else if !volume.copies.iter().all(is_plain) {
-                report.notices.push(format!(
-                    "kept {}: a copy is diverged, missing or moving",
-                    volume.reference()
-                ));
-            } else if !force {
-                report.volumes.push(volume.reference());
-            } else {
-                // This checks again: a user may have appeared while the others were deleted.
-                match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
-                    Ok(removed) => {
-                        report.volumes.extend(removed.volumes);
-                        report.notices.extend(removed.notices);
-                    }
-                    Err(error) => report.notices.push(format!(
-                        "kept {}: {}",
-                        volume.reference(),
-                        summary(error)
-                    )),
-                }
-            }
-        }
-        Ok(report)
     }
 
     /// Starts a move. `inspect_volume` shows its progress.

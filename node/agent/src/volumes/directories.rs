@@ -177,11 +177,36 @@ async fn mounted(manager: &VolumeManager, id: u64) -> Result<String, ServiceErro
         .ok_or_else(|| ServiceError::conflict(complaint))
 }
 
+/// Without the lease, the page cache could have data that another primary has changed since.
+async fn leased(manager: &VolumeManager, id: u64) -> Result<String, ServiceError> {
+    let directory = mounted(manager, id).await?;
+    if manager.mirrors.has_lease(id).await {
+        return Ok(directory);
+    }
+    let message = format!("the volume's copy on {} may be outdated", manager.agent.facts.name);
+    let complaint = Complaint::new("no_lease", message)
+        .because("that node does not reach the volume's other nodes")
+        .hint("try again on a node that does; if they are gone, see `starling volume promote`");
+    Err(ServiceError::conflict(complaint))
+}
+
+/// Waits while one of an allocation's replicated volumes is mounted here without its lease.
+pub(crate) async fn await_leases(manager: &VolumeManager, allocation: &AllocationId) {
+    if !manager.mirrors.is_in_use() {
+        return;
+    }
+    let allocation = allocation.clone();
+    let copies = manager.agent.store.look(move |core, _| core.mounted_copies(&allocation)).await;
+    for id in copies.into_iter().flatten().flat_map(BTreeMap::into_values) {
+        while manager.mirrors.is_mounted(id) && !manager.mirrors.has_lease(id).await {}
+    }
+}
+
 /// Opens a copy that passes its check.
 pub(crate) async fn open(manager: &VolumeManager, id: u64) -> Result<OwnedFd, ServiceError> {
     let directory = match check_all(manager, [id].into()).await?.get(&id) {
         Some(checked) => checked.present(manager)?,
-        None => mounted(manager, id).await?,
+        None => leased(manager, id).await?,
     };
     let store = manager.agent.runtime.volume_store();
     blocking(move || store.open(&directory)).await.map_err(|error| disk_error(manager, &error))

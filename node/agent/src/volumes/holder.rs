@@ -49,6 +49,8 @@ pub(super) enum Call {
     Purge(u64),
     /// Level 5: fails if the copy is missing.
     Check(u64),
+    /// Lets an anonymous volume outlive its job.
+    Keep(u64),
     Move(u64, NodeId),
     Measure(Vec<u64>),
 }
@@ -109,6 +111,7 @@ async fn perform(manager: &VolumeManager, call: Call) -> Result<Sizes, ServiceEr
             change(manager, VolumeChange::Remove(id)).await?;
         }
         Call::Check(id) => _ = directories::open(manager, id).await?,
+        Call::Keep(id) => change(manager, VolumeChange::Keep(id)).await?,
         Call::Move(id, to) => change(manager, VolumeChange::Move(id, to)).await?,
         Call::Measure(ids) => {
             for id in ids {

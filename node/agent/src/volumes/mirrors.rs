@@ -15,7 +15,7 @@ mod upkeep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gossip::Transport;
 use gossip_core::fact::NodeCard;
@@ -39,6 +39,8 @@ use crate::store::host;
 /// The daemon's TCP port is the member port plus this.
 const PORT_OFFSET: u16 = 3;
 const INTERVAL: Duration = Duration::from_millis(250);
+/// A replica takes over no sooner than this after the primary's lease has ended.
+const LEASE_MARGIN: Duration = Duration::from_millis(mirror::PROMOTE_AFTER - mirror::LEASE);
 /// How long a shutdown waits for each file system to be written back.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(20);
 
@@ -48,6 +50,8 @@ pub(super) struct Mirrors {
     client: Result<Client, String>,
     /// The result of the last pass.
     status: watch::Sender<BTreeMap<u64, VolumeStatus>>,
+    /// When that pass asked the daemon.
+    asked_at: watch::Sender<Option<Instant>>,
     /// Ends the passes, which may be waiting for an event loop that has stopped.
     closing: CancellationToken,
     replacement: replacement::Replacement,
@@ -86,6 +90,7 @@ impl Mirrors {
         Self {
             client,
             status: watch::Sender::default(),
+            asked_at: watch::Sender::default(),
             closing: agent.stop.child_token(),
             replacement: replacement::Replacement::default(),
         }
@@ -115,6 +120,24 @@ impl Mirrors {
     /// How many blocks were recently repaired on this node's disk.
     pub(super) fn repaired_blocks(&self) -> u64 {
         self.status.borrow().values().map(|status| status.damage.repaired_blocks).sum()
+    }
+
+    /// Whether this node has held the lease so recently that no other copy can have taken over.
+    pub(super) async fn has_lease(&self, id: u64) -> bool {
+        let called_at = Instant::now();
+        let is_confirmed = || {
+            let all = self.status.borrow();
+            all.get(&id).is_some_and(|status| status.may_serve)
+                && self.asked_at.borrow().is_some_and(|at| at + LEASE_MARGIN > called_at)
+        };
+        if !is_confirmed() {
+            self.refresh().await;
+        }
+        is_confirmed()
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.status.borrow().is_empty()
     }
 
     pub(super) fn is_mounted(&self, id: u64) -> bool {
@@ -265,6 +288,7 @@ async fn pass(
         }
         Ok(status)
     };
+    let asked_at = Instant::now();
     let statuses = match blocking(apply).await {
         Ok(status) => {
             replacement.note(match status.commit == client.config.commit {
@@ -297,7 +321,10 @@ async fn pass(
             "cannot record the state of the replicated volumes"
         );
     }
-    manager.mirrors.status.send_replace(statuses);
+    manager.mirrors.status.send_modify(|status| {
+        *status = statuses;
+        manager.mirrors.asked_at.send_replace(Some(asked_at));
+    });
     Ok(is_active)
 }
 

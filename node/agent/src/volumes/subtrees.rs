@@ -1,9 +1,11 @@
 //! Reads and changes paths inside a volume, on the node that has it.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,15 +19,17 @@ use runtime::volume::edits::{self, History};
 use runtime::volume::subtree::{self, Size, Staging};
 use serde::{Deserialize, Serialize};
 use starling_api::file::storage;
+use starling_api::types::Complaint;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use super::{Name, VolumeManager, directories, disk_error, holder, on_disk};
+use super::{Name, VolumeManager, blocking, directories, disk_error, holder};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
-use crate::error::ServiceError;
 use crate::error::validation::bad;
+use crate::error::{ErrorKind, ServiceError};
 use crate::peer::http::Path;
-use crate::peer::lasting;
+use crate::peer::{lasting, majority};
 
 pub(super) const PATH: &str = "/v1/local/volumes/subtrees";
 /// In a project volume, and below the data directory for other volumes, whose tasks see all files.
@@ -34,6 +38,10 @@ const MOUNTED_WITHIN: Duration = Duration::from_secs(45);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// A sender that lost power never closes its stream.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A history or a list of edits takes several times its size in memory. This node decodes one at a time
+/// of those that are larger.
+const SMALL_JSON_BYTES: u64 = 1 << 20;
+static LARGE_JSON: Semaphore = Semaphore::const_new(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
@@ -83,6 +91,7 @@ impl VolumeManager {
         text: &str,
     ) -> Result<Tree, ServiceError> {
         let name = self.changeable(principal, text).await?;
+        majority::confirm(&self.agent, name.clone()).await?;
         let began = tokio::time::Instant::now();
         loop {
             let volume = self.volume(&name).await?;
@@ -183,6 +192,7 @@ async fn perform(
     let lock = manager.subtree_locks.wait_for_lock(copy).await;
     let (root, mut live) = (directories::open(manager, copy).await?, BTreeSet::new());
     let is_project = name.1.ends_with(ProjectVolume::SUFFIX);
+    let is_delivery = matches!(operation, Operation::History | Operation::Deliver { .. });
     match operation.clone() {
         Operation::Export(path) => return Ok(manager.export_path(root, path)),
         Operation::Install { project, part, .. } => {
@@ -217,9 +227,21 @@ async fn perform(
             true => format!("/proc/self/fd/{}/{HISTORY}.json", root.as_raw_fd()).into(),
             false => histories.join(format!("{copy}.json")),
         };
-        Opened { root: root.as_fd(), history, is_project }.perform(operation, &live, input)
+        Opened { root: root.as_fd(), history, is_project, permit: OnceCell::new() }
+            .perform(operation, &live, input)
     };
-    let reply = on_disk(manager, work).await?;
+    let reply = blocking(work).await.map_err(|error| match error.kind() {
+        io::ErrorKind::FileTooLarge | io::ErrorKind::InvalidData if is_delivery => {
+            let complaint = Complaint::new("bad_delivery", "the files cannot be delivered");
+            let hint = "put large directories into the image or a named volume";
+            ServiceError::invalid(complaint.because(error).hint(hint))
+        }
+        io::ErrorKind::ResourceBusy if is_delivery => {
+            let complaint = Complaint::new("busy", "the files cannot be delivered now");
+            ServiceError::new(ErrorKind::Unavailable, complaint.because(error).hint("try again"))
+        }
+        _ => disk_error(manager, &error),
+    })?;
     Ok(futures::stream::iter([Ok(reply.into())]).boxed())
 }
 
@@ -228,9 +250,23 @@ struct Opened<'a> {
     root: BorrowedFd<'a>,
     history: PathBuf,
     is_project: bool,
+    permit: OnceCell<SemaphorePermit<'static>>,
 }
 
 impl Opened<'_> {
+    /// Waits until this node may decode so many bytes of JSON.
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        if bytes > SMALL_JSON_BYTES && self.permit.get().is_none() {
+            let wait =
+                async { tokio::time::timeout(IDLE_MAX, LARGE_JSON.acquire()).await.ok()?.ok() };
+            let permit = tokio::runtime::Handle::current().block_on(wait).ok_or_else(|| {
+                io::Error::new(io::ErrorKind::ResourceBusy, "another large delivery is under way")
+            })?;
+            self.permit.get_or_init(|| permit);
+        }
+        Ok(())
+    }
+
     fn prefix(&self) -> &'static str {
         if self.is_project { storage::FILES } else { "" }
     }
@@ -241,11 +277,20 @@ impl Opened<'_> {
             | rustix::fs::OFlags::CLOEXEC;
         let file = rustix::fs::open(&self.history, flags, rustix::fs::Mode::empty());
         let mut history = History::default();
-        match file.map(|file| serde_json::from_reader(BufReader::new(File::from(file)))) {
-            Ok(Ok(stored)) => history = stored,
+        match file.map(File::from) {
+            Ok(file) => {
+                let found = file.metadata()?;
+                self.reserve(found.len())?;
+                match serde_json::from_reader(BufReader::new(file)) {
+                    Ok(stored) => history = stored,
+                    Err(error) if error.is_io() => return Err(error.into()),
+                    Err(_) => history.forget(""),
+                }
+                history.complete(found.mtime() * 1000);
+            }
             Err(rustix::io::Errno::NOENT)
                 if self.is_project || rustix::fs::Dir::read_from(self.root)?.nth(2).is_none() => {}
-            Ok(Err(_)) | Err(rustix::io::Errno::NOENT) => history.forget(""),
+            Err(rustix::io::Errno::NOENT) => history.forget(""),
             Err(error) => return Err(error.into()),
         }
         Ok(history)
@@ -278,7 +323,9 @@ impl Opened<'_> {
             Operation::History => return Ok(serde_json::to_vec(&self.load()?)?),
             Operation::Deliver { is_check } => {
                 let mut history = self.load()?;
-                let report = edits::apply(self.root, &mut history, self.prefix(), is_check, input)?;
+                let reserve = |bytes| self.reserve(bytes);
+                let report =
+                    edits::apply(self.root, &mut history, self.prefix(), is_check, reserve, input)?;
                 if !is_check {
                     self.save(&history)?;
                 }

@@ -74,7 +74,7 @@ pub fn self_contained(table: file::Table, check: crate::job::Check) -> Result<Jo
     let outside = Outside {
         made_up: &suffix,
         variable: &|_| None,
-        file: &|_| Err(io::ErrorKind::Unsupported.into()),
+        file: &|_, _| Err(io::ErrorKind::Unsupported.into()),
     };
     with_sidecars(table, &mut Context { outside, directory: None, check, notes: Vec::new() })
 }

@@ -8,6 +8,7 @@
 
 mod canonical;
 mod copies;
+mod environment;
 mod interpolate;
 mod keys;
 mod merge;
@@ -21,8 +22,10 @@ mod translate;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use runtime::input::Text;
 use serde_json::{Map, Value, json};
 
 pub use self::interpolate::{Variables, dotenv, interpolate};
@@ -34,6 +37,7 @@ pub use self::translate::{Build, Content, Stack, StackJob, StackObject};
 pub use self::yaml::{Document, documents};
 use crate::file::project::{Condition, Dependencies};
 use crate::file::resources::ProfileNeeds;
+use crate::file::{FILE_BYTES_MAX, Files, JOBS_MAX};
 use crate::frameworks::json::{entries, items};
 use crate::job::mounts::in_full;
 use crate::types::Complaint;
@@ -45,9 +49,6 @@ const READS_MAX: usize = 1000;
 
 const RESOURCES: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
 
-/// Reads a text file. `Ok(None)` means that it does not exist.
-pub type Files<'a> = &'a dyn Fn(&Path) -> Result<Option<String>, String>;
-
 /// What the command line says of a project.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -56,6 +57,8 @@ pub struct Options {
     /// Relative paths in the files start here.
     pub directory: PathBuf,
     pub name: Option<String>,
+    /// The default name, if it is not that of `directory`.
+    pub folder: Option<String>,
     /// Without any, `.env` in the directory is read if it exists.
     pub env_files: Vec<PathBuf>,
     pub profiles: Vec<String>,
@@ -69,6 +72,8 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Project {
     pub name: String,
+    /// Whether its name was given, instead of taken from its directory.
+    pub has_stated_name: bool,
     pub directory: PathBuf,
     pub files: Vec<PathBuf>,
     pub warnings: Vec<String>,
@@ -96,11 +101,18 @@ pub fn is_compose(text: &str) -> bool {
             .all(|it| it.get("image").or(it.get("build")).is_some())
             .then_some(!services.is_empty())
     };
-    text.lines().any(is_section) || is_json() == Some(true)
+    text.split(['\n', '\r']).any(is_section) || is_json() == Some(true)
 }
 
 pub(crate) fn invalid(why: impl ToString) -> Complaint {
     Complaint::new("bad_file", "invalid Compose file").because(why)
+}
+
+/// The text without what a project's name may not have.
+pub fn project_name(text: &str) -> String {
+    let mut name = text.to_lowercase();
+    name.retain(|letter| letter.is_ascii_alphanumeric() || "_-".contains(letter));
+    name.trim_start_matches(['_', '-']).to_owned()
 }
 
 /// The cluster's name for a network, volume, secret or config of a project.
@@ -112,25 +124,71 @@ fn full_name(project: &str, key: &str, resource: &Value) -> String {
     }
 }
 
+fn unreadable(path: &Path, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => format!("{} does not exist", path.display()),
+        _ => format!("cannot read {}: {error}", path.display()),
+    }
+}
+
+/// Refuses too many services before any work is spent on them.
+fn check_service_count<'a>(
+    documents: impl IntoIterator<Item = &'a Document>,
+) -> Result<(), Complaint> {
+    let services = documents.into_iter().flat_map(|document| entries(&document.value["services"]));
+    let count = BTreeSet::from_iter(services.map(|(name, _)| name)).len();
+    if count > JOBS_MAX {
+        let why = format!("it has {count} services, and a project may have at most {JOBS_MAX}");
+        return Err(invalid(why).hint("split it into several projects"));
+    }
+    Ok(())
+}
+
 struct Loader<'a> {
     files: Files<'a>,
     reads: usize,
     /// What `extends` has copied.
     inherited_bytes: usize,
+    /// What env files and variables have added to all services.
+    variable_bytes: usize,
+    /// Those that `reads` has counted.
+    env_files: BTreeSet<PathBuf>,
     warnings: Vec<String>,
 }
 
+impl<'a> Loader<'a> {
+    fn new(files: Files<'a>) -> Self {
+        let (env_files, warnings) = Default::default();
+        Self { files, reads: 0, inherited_bytes: 0, variable_bytes: 0, env_files, warnings }
+    }
+}
+
 impl Project {
+    /// Whether it would have a stated name. The rest of its files may be invalid.
+    pub fn states_name(options: &Options, files: Files<'_>) -> Result<bool, Complaint> {
+        let mut loader = Loader::new(files);
+        let variables =
+            loader.environment(&options.env_files, &options.directory, &options.variables)?;
+        Ok(loader.stated_name(options, &variables)?.is_some())
+    }
+
     pub fn load(options: &Options, files: Files<'_>) -> Result<Self, Complaint> {
-        let mut loader = Loader { files, reads: 0, inherited_bytes: 0, warnings: Vec::new() };
+        let mut loader = Loader::new(files);
         let mut variables =
             loader.environment(&options.env_files, &options.directory, &options.variables)?;
-        let name = loader.name(options, &variables)?;
+        let stated = loader.stated_name(options, &variables)?;
+        let folder = options.directory.file_name().unwrap_or_default().to_string_lossy();
+        let name = project_name(stated.as_deref().or(options.folder.as_deref()).unwrap_or(&folder));
+        if name.is_empty() {
+            return Err(invalid("the project has no name")
+                .hint("set `name:` in the file, or give a project name"));
+        }
         variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
         let document = loader.project(&options.files, &options.directory, &variables, 0)?;
         let directory = options.directory.clone();
         let mut project = Self {
             name,
+            has_stated_name: stated.is_some(),
             directory,
             warnings: Vec::new(),
             files: options.files.clone(),
@@ -167,6 +225,9 @@ impl Project {
         name: Option<String>,
         variables: Variables,
     ) -> Result<Self, Complaint> {
+        if text.len() > FILE_BYTES_MAX {
+            return Err(invalid("it is larger than 1 MiB").hint("split it into several projects"));
+        }
         // This directory gives the project no name, and holds no path of a node.
         let path = PathBuf::from("compose.yaml");
         let options = Options {
@@ -176,7 +237,9 @@ impl Project {
             variables,
             ..Options::default()
         };
-        Self::load(&options, &|it| Ok((it == path).then(|| text.to_owned())))
+        Self::load(&options, &|wanted, _| {
+            (wanted == path).then(|| text.into()).ok_or(io::ErrorKind::NotFound.into())
+        })
     }
 
     /// What each enabled service waits for.
@@ -260,8 +323,11 @@ impl Project {
     fn complete(&mut self, loader: &mut Loader<'_>) -> Result<(), Complaint> {
         let names: Vec<_> = self.services().map(|(name, _)| name.clone()).collect();
         if names.is_empty() {
-            return Err(invalid("it has no service, or none whose profile is on")
-                .hint("enable one with --profile"));
+            return Err(if self.disabled.is_empty() {
+                invalid("it has no service").hint("define one under `services:`")
+            } else {
+                invalid("no service has a profile that is on").hint("enable one with --profile")
+            });
         }
         let mut used = BTreeSet::new();
         for name in &names {
@@ -269,6 +335,15 @@ impl Project {
             let at = |key: &str, why: String| {
                 invalid(self.document.locate(&format!("services.{name}.{key}"), &why))
             };
+            for option in canonical::take_unknown_mount_options(&mut service) {
+                let why = format!("the mount option {option} is unknown, and has no effect");
+                loader
+                    .warnings
+                    .push(self.document.locate(&format!("services.{name}.volumes"), &why));
+            }
+            loader
+                .count_passed_variables(&service, &self.variables)
+                .map_err(|why| at("environment", why))?;
             loader
                 .read_env_files(&mut service, &self.variables)
                 .map_err(|why| at("env_file", why))?;
@@ -307,6 +382,12 @@ impl Project {
                     .map(Value::take)
                     .filter(Value::is_object)
                     .unwrap_or(json!({}));
+                let variable = resource["environment"].as_str();
+                if let Some((name, value)) =
+                    variable.and_then(|name| self.variables.get_key_value(name))
+                {
+                    loader.count_variable(name, value).map_err(invalid)?;
+                }
                 if resource.get("name").is_none() {
                     resource["name"] = full_name(&self.name, key, &resource).into();
                 }
@@ -321,38 +402,30 @@ impl Project {
 }
 
 impl Loader<'_> {
-    fn read(&mut self, path: &Path) -> Result<Option<String>, String> {
+    fn count_read(&mut self) -> Result<(), String> {
         self.reads += 1;
         if self.reads > READS_MAX {
             return Err(format!("a project may read at most {READS_MAX} files"));
         }
-        (self.files)(path).map_err(|why| format!("cannot read {}: {why}", path.display()))
+        Ok(())
     }
 
-    fn require(&mut self, path: &Path) -> Result<String, String> {
-        self.read(path)?.ok_or_else(|| format!("{} does not exist", path.display()))
-    }
-
-    fn environment(
-        &mut self,
-        files: &[PathBuf],
-        directory: &Path,
-        outer: &Variables,
-    ) -> Result<Variables, Complaint> {
-        let mut all = Variables::new();
-        let default = [directory.join(".env")];
-        for path in if files.is_empty() { &default } else { files } {
-            let text =
-                if files.is_empty() { self.read(path) } else { self.require(path).map(Some) };
-            let known = |name: &str| outer.get(name).or(all.get(name)).cloned();
-            let read = dotenv(&text.map_err(invalid)?.unwrap_or_default(), &known);
-            all.extend(read.map_err(|why| invalid(format!("{}:{why}", path.display())))?);
-        }
-        all.extend(outer.clone());
+    /// The documents of a Compose file, as they are written.
+    fn parse(&mut self, path: &Path) -> Result<Vec<Document>, Complaint> {
+        self.count_read().map_err(invalid)?;
+        let text = (self.files)(path, FILE_BYTES_MAX)
+            .and_then(|bytes| Ok(Text::decode(&bytes).into_string()?))
+            .map_err(|error| invalid(unreadable(path, &error)))?;
+        let all = documents(&text, path).map_err(invalid)?;
+        check_service_count(&all)?;
         Ok(all)
     }
 
-    fn name(&mut self, options: &Options, variables: &Variables) -> Result<String, Complaint> {
+    fn stated_name(
+        &mut self,
+        options: &Options,
+        variables: &Variables,
+    ) -> Result<Option<String>, Complaint> {
         let mut name = options
             .name
             .clone()
@@ -360,9 +433,8 @@ impl Loader<'_> {
             .filter(|it| !it.is_empty());
         for path in options.files.iter().rev() {
             if name.is_none() {
-                let text = self.require(path).map_err(invalid)?;
-                let stated = documents(&text, path)
-                    .map_err(invalid)?
+                let stated = self
+                    .parse(path)?
                     .iter()
                     .rev()
                     .find_map(|it| Some(it.value["name"].as_str()?.to_owned()));
@@ -371,18 +443,7 @@ impl Loader<'_> {
                 });
             }
         }
-        let is_allowed =
-            |it: &char| it.is_ascii_lowercase() || it.is_ascii_digit() || "_-".contains(*it);
-        let folder =
-            || options.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let name: String =
-            name.unwrap_or_else(folder).to_lowercase().chars().filter(is_allowed).collect();
-        let name = name.trim_start_matches(['_', '-']);
-        if name.is_empty() {
-            return Err(invalid("the project has no name")
-                .hint("set `name:` in the file, or give a project name"));
-        }
-        Ok(name.to_owned())
+        Ok(name.filter(|name| !name.is_empty()))
     }
 
     /// The documents of one file, interpolated and in long syntax.
@@ -392,9 +453,10 @@ impl Loader<'_> {
         directory: &Path,
         variables: &Variables,
     ) -> Result<Vec<Document>, Complaint> {
-        let mut all = documents(&self.require(path).map_err(invalid)?, path).map_err(invalid)?;
+        let (mut all, mut bytes) = (self.parse(path)?, 0);
         for document in &mut all {
-            interpolate::document(document, variables, &mut self.warnings).map_err(invalid)?;
+            interpolate::document(document, variables, &mut bytes, &mut self.warnings)
+                .map_err(invalid)?;
             canonical::document(document, directory, variables.get("HOME")).map_err(invalid)?;
         }
         Ok(all)
@@ -431,6 +493,7 @@ impl Loader<'_> {
                 }
                 merge::documents(&mut whole, document);
             }
+            check_service_count([&whole])?;
         }
         Ok(whole)
     }
@@ -514,41 +577,6 @@ impl Loader<'_> {
         document.lines.extend(merged.lines);
         Ok(())
     }
-
-    fn read_env_files(&mut self, service: &mut Value, variables: &Variables) -> Result<(), String> {
-        let Some(files) = service.as_object_mut().and_then(|it| it.remove("env_file")) else {
-            return Ok(());
-        };
-        let mut all = BTreeMap::new();
-        for file in items(&files) {
-            let path = Path::new(file["path"].as_str().unwrap_or_default());
-            let text = if file["required"] == false {
-                self.read(path)?.unwrap_or_default()
-            } else {
-                self.require(path)?
-            };
-            let own = |name: &str| service["environment"][name].as_str().map(str::to_owned);
-            let known =
-                |name: &str| variables.get(name).or(all.get(name)).cloned().or_else(|| own(name));
-            let read = match file["format"].as_str() {
-                Some("raw") => {
-                    let lines = text
-                        .lines()
-                        .filter(|it| !it.starts_with('#'))
-                        .filter_map(|it| it.split_once('='));
-                    lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-                }
-                _ => dotenv(&text, &known).map_err(|why| format!("{}:{why}", path.display()))?,
-            };
-            all.extend::<Variables>(read);
-        }
-        for (name, value) in all {
-            if service["environment"].get(&name).is_none() {
-                service["environment"][name] = value.into();
-            }
-        }
-        Ok(())
-    }
 }
 
 /// An absolute path without `.` and `..`.
@@ -556,5 +584,7 @@ fn resolve(directory: &Path, path: &str) -> PathBuf {
     in_full(if path.starts_with('/') { Path::new("/") } else { directory }, path)
 }
 
+#[cfg(test)]
+mod input_tests;
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use starling_core::view::{JobView, TaskView};
 
+use super::checkout::{Checkout, Origin};
 use super::resources::{Prerequisites, ProfileNeeds};
 use super::storage::{Layout, Parts};
 use crate::deploy::JobReport;
@@ -79,6 +80,8 @@ pub struct ProjectRecord {
     /// Its Compose files on the home node, and the files that go with them, for backups.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub definitions: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checkouts: Vec<Checkout>,
 }
 
 /// Where a project's data is. An older agent would drop these fields from a [`ProjectRecord`].
@@ -124,8 +127,21 @@ impl ProjectRecord {
             self.data_paths.clear();
             self.definitions.clear();
         }
-        self.data_paths.extend(paths.iter().take(Self::DATA_PATHS_MAX).cloned());
+        self.data_paths.extend(paths.iter().cloned());
         self.home = Some(home.clone());
+    }
+
+    /// The directories from which it was deployed. The home stands in for one that was not recorded.
+    pub fn known_checkouts(self) -> Vec<Checkout> {
+        let (Some(home), mut all) = (self.home, self.checkouts) else { return Vec::new() };
+        let machine = home.directory.as_ref().map(|_| home.node.to_string());
+        let remote = || home.files.first().and_then(|file| file.parent()).map(Path::to_owned);
+        let directory = home.directory.clone().or_else(remote).unwrap_or_default();
+        let own = Checkout { machine, directory, ..Checkout::default() };
+        if all.is_empty() || (own.machine.is_some() && !all.iter().any(|known| known.is_at(&own))) {
+            all.push(own);
+        }
+        all
     }
 
     /// A released agent has recorded only the Compose files.
@@ -173,6 +189,9 @@ pub struct ProjectView {
     pub paths: BTreeSet<String>,
     #[serde(default)]
     pub layout: Layout,
+    /// The directories from which it was deployed. Null if the agent records none.
+    #[serde(default)]
+    pub checkouts: Option<Vec<Checkout>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -369,6 +388,8 @@ pub struct UpRequest {
     /// Whether another engine has run the project in its directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_imported: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
 }
 
 impl UpRequest {

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::network::CreateNetwork;
-use crate::objects::CreateObject;
+use crate::objects::{CreateObject, check_size};
+use crate::types::Complaint;
 
 /// Each is created if it is missing. A secret or config is also updated if its value differs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -73,5 +74,15 @@ impl Prerequisites {
 
     pub fn is_empty(&self) -> bool {
         self.count() == 0
+    }
+
+    /// Refuses a secret or config of the wrong size, before anything else is created.
+    pub fn check_sizes(&self) -> Result<(), Complaint> {
+        for CreateObject { name, data } in self.secrets.iter().chain(&self.configs) {
+            if let Ok(value) = data_encoding::BASE64.decode(data.0.as_bytes()) {
+                check_size(&value).map_err(|error| error.because(format!("{name:.200}")))?;
+            }
+        }
+        Ok(())
     }
 }

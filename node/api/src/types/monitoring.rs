@@ -186,7 +186,8 @@ pub struct Delivery {
 pub struct SyslogSettings {
     /// `udp://HOST[:PORT]`, `tcp://HOST[:PORT]` or `tls://HOST[:PORT]`. Null while there is none.
     pub address: Option<String>,
-    /// The CA of a TLS server as PEM, if hosts do not trust it already.
+    /// The CA of a TLS server as PEM, if hosts do not trust it already. A request without one keeps
+    /// the present CA, and an empty one removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
 }
@@ -206,6 +207,13 @@ pub struct SyslogServer {
 }
 
 impl SyslogSettings {
+    /// The settings after this request. Only a TLS server keeps the CA.
+    #[must_use]
+    pub fn over(self, old: Self) -> Self {
+        let is_tls = self.server().is_ok_and(|server| server.transport == SyslogTransport::Tls);
+        Self { ca: self.ca.or(old.ca.filter(|_| is_tls)).filter(|ca| !ca.is_empty()), ..self }
+    }
+
     pub fn server(&self) -> Result<SyslogServer, Complaint> {
         let invalid = |why: &dyn fmt::Display| {
             Complaint::new("bad_request", "invalid syslog server")

@@ -1,10 +1,11 @@
-//! `GET` and `POST /v1/settings`.
+//! `GET` and `POST /v1/settings`, and the change of a quota. Both keep what a request omits.
 
 use std::ops::RangeInclusive;
 
+use gossip_core::quota::Quota;
 use gossip_core::settings::{ClusterSettings, DELAY_S, LOST_AFTER_S};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Complaint;
 
@@ -69,5 +70,55 @@ impl Settings {
                 .compose_copies
                 .map_or(Ok(old.compose_copies), crate::file::storage::check_copies)?,
         })
+    }
+}
+
+/// Reads a field that is present, so that null differs from an omission.
+pub(crate) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
+/// An omitted limit stays, and null removes one. A request without any field removes the quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct QuotaChange {
+    #[serde(deserialize_with = "present")]
+    cpu_milli: Option<Option<u64>>,
+    #[serde(deserialize_with = "present")]
+    memory_bytes: Option<Option<u64>>,
+    #[serde(deserialize_with = "present")]
+    gpus: Option<Option<u64>>,
+    #[serde(deserialize_with = "present")]
+    tasks: Option<Option<u64>>,
+}
+
+impl QuotaChange {
+    pub fn over(self, old: Quota) -> Quota {
+        if self == Self::default() {
+            return Quota::default();
+        }
+        Quota {
+            cpu_milli: self.cpu_milli.unwrap_or(old.cpu_milli),
+            memory_bytes: self.memory_bytes.unwrap_or(old.memory_bytes),
+            gpus: self.gpus.unwrap_or(old.gpus),
+            tasks: self.tasks.unwrap_or(old.tasks),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_keeps_the_limits_that_a_change_omits() {
+        let old = Quota { gpus: Some(1), tasks: Some(2), ..Quota::default() };
+        let after = |text| serde_json::from_str::<QuotaChange>(text).ok().map(|new| new.over(old));
+        assert_eq!(after(r#"{"tasks": 3}"#), Some(Quota { tasks: Some(3), ..old }));
+        assert_eq!(after(r#"{"tasks": null}"#), Some(Quota { tasks: None, ..old }));
+        assert_eq!(after("{}"), Some(Quota::default()));
+        assert_eq!(after(r#"{"cpus": 3}"#), None);
     }
 }

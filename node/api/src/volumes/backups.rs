@@ -1,5 +1,7 @@
 //! Requests and replies for the backups of a cluster.
 
+mod configure;
+
 use std::collections::BTreeMap;
 
 use gossip_core::moment::WallTime;
@@ -7,6 +9,7 @@ use gossip_core::origin::Ancestor;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::configure::{ConfigureBackups, RepositoryChange, RetentionChange};
 use crate::types::Complaint;
 
 /// What restic may be given. Other variables could make it run programs on every node.
@@ -116,7 +119,8 @@ impl Default for Retention {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+/// As they are stored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupSettings {
     pub repository: Repository,
@@ -130,7 +134,7 @@ pub struct BackupSettings {
     pub verify_schedule: Option<String>,
     /// The longest that a task is paused.
     pub max_pause_ms: u64,
-    /// The names of volumes, and absolute paths, to leave out.
+    /// The volumes, host paths, shares and jobs' anonymous volumes to leave out.
     #[serde(default)]
     pub exclude: Vec<String>,
 }

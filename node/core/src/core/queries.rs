@@ -14,7 +14,7 @@ use gossip_core::removal::Removal;
 use gossip_core::room::Room;
 use gossip_core::round::Round;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{GroupSpec, JobSpec};
 use gossip_core::state::State;
 use gossip_core::twin::Twin;
 
@@ -22,6 +22,7 @@ use super::Core;
 use crate::cluster::verdicts::Judged;
 use crate::effect::Reply;
 use crate::jobs::cron;
+use crate::policy::volumes::host_paths;
 use crate::policy::{admission, job_status, quota, rollback};
 use crate::problems::Condition;
 use crate::view::{
@@ -110,6 +111,21 @@ impl Core {
     /// The images to fetch in advance, in case a replicated volume fails over to this node.
     pub fn volume_standby_images(&self) -> Vec<gossip_core::container::ImageSpec> {
         crate::policy::standby::missing_volume_images(self.view())
+    }
+
+    /// The only node that may run a slot, if its host paths decide that.
+    pub fn path_home(&self, slot: &SlotId) -> Option<NodeId> {
+        host_paths::home(&self.cluster, slot)
+    }
+
+    /// Where a slot without a source node begins.
+    pub fn first_node(&self, slot: &SlotId) -> Option<NodeId> {
+        host_paths::first_node(&self.cluster, slot)
+    }
+
+    /// The nodes on which the replicas of a group last ran.
+    pub fn used_nodes(&self, job: JobId, group: &GroupSpec) -> BTreeSet<NodeId> {
+        host_paths::used_nodes(&self.cluster, job, group)
     }
 
     /// Whether a copy leaves files here for the next one.

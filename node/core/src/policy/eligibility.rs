@@ -11,6 +11,7 @@ use gossip_core::market::Decline;
 use gossip_core::origin::drill_obstacle;
 use gossip_core::spec::{GroupSpec, TaskSpec};
 
+use super::volumes::host_paths;
 use crate::view::View;
 
 pub(crate) struct Candidate<'a> {
@@ -46,9 +47,13 @@ impl Candidate<'_> {
             let request = group.needs_trust(&place.id).filter(|_| !trusts_jobs)?;
             Some(format!("{request}, and this node has no --trust-jobs"))
         };
+        let paths = || {
+            group.path_pin().filter(|pinned| *pinned != place.id)?;
+            Some(host_paths::elsewhere(group, "the node where it was submitted"))
+        };
         let mut constraints = group.constraints.iter();
         let constraint = constraints.find_map(|rule| rule.against_on(place, architecture));
-        constraint.or_else(affinity).or_else(platform).or_else(trust)
+        constraint.or_else(paths).or_else(affinity).or_else(platform).or_else(trust)
     }
 }
 

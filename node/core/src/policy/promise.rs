@@ -70,6 +70,7 @@ impl Promise {
         let (gap, overlap_ms) = match spec.on_loss {
             // There is one on each node, and none for two.
             _ if spec.global => (None, None),
+            _ if spec.groups.iter().all(|group| group.path_pin().is_some()) => (None, None),
             OnLoss::Wait => (None, None),
             OnLoss::NeverTwice => (Some(LEASE_FOR + MARGIN * 2 + MOVED_WITHIN), None),
             OnLoss::Replace => (Some(settings.lost_after() + MOVED_WITHIN), Some(overlap)),

@@ -5,11 +5,12 @@
 //! `node drain --leave-files` or `node rm` lets a task start without its data.
 //!
 //! Where no node states a copy, as before level 4, a replica's last placement is its home. Other
-//! replicas that keep files, such as those with bind mounts, prefer their last node. They wait for
-//! it only after an update or the user stopped them.
+//! replicas that keep files, such as those with bind mounts and constraints, prefer their last
+//! node. They wait for it only after an update or the user stopped them.
 
 pub(crate) mod copies;
 pub(crate) mod creation;
+pub(crate) mod host_paths;
 pub(crate) mod mirrors;
 pub(crate) mod moves;
 pub(crate) mod records;
@@ -60,7 +61,8 @@ pub(crate) fn required_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> 
         let mut single = volumes.iter().filter(|it| it.is_shared() && it.live().count() == 1);
         return single.find_map(|volume| Some(binding_copy(cluster, volume, spec, slot)?.home()));
     }
-    volume_home(cluster, slot, spec).or_else(|| {
+    let own = volume_home(cluster, slot, spec);
+    own.or_else(|| host_paths::unpinned_home(cluster, spec, slot)).or_else(|| {
         // A replica that shares this one's network could not follow it to another node.
         cluster.state().joining(spec).find_map(|(job, other)| {
             let group =
@@ -210,8 +212,11 @@ pub(crate) fn refusal(
     reason.map(|reason| Decline::Unfit { reason })
 }
 
-/// Why this node must not claim the slot, if its volumes are the cause.
+/// Why this node must not claim the slot, if its volumes or host paths are the cause.
 pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Option<String> {
+    if let Some(reason) = host_paths::obstacle(cluster, spec, slot) {
+        return Some(reason);
+    }
     if !has_volumes(spec) {
         return None;
     }
@@ -414,12 +419,37 @@ pub(crate) fn home(cluster: &Cluster, slot: &SlotId, generation: &Generation) ->
     cluster.state().last_run(slot).map(|(node, _)| node)
 }
 
-/// The node with the writable layer of a slot that has not run since `start`.
+/// The node with the writable layer of a slot that has not run since `start` or `restart`.
 fn resumed_home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
     let (_, spec) = cluster.state().spec_of(&slot.job)?;
-    if spec.resumes.is_none() || spec.global || cluster.state().claims(slot).next().is_some() {
+    if spec.global || cluster.state().claims(slot).next().is_some() {
         return None;
     }
+    if let Some(home) = restarted_home(cluster, slot, spec) {
+        return Some(home);
+    }
+    spec.resumes?;
     let (node, outcome) = cluster.state().last_run(slot)?;
     (outcome.slot.job != slot.job).then_some(node)
+}
+
+/// The node that stopped a container for a restart, unless it can no longer run it. A container that
+/// keeps files has its own rules.
+fn restarted_home(cluster: &Cluster, slot: &SlotId, spec: &JobSpec) -> Option<NodeId> {
+    let group = spec.group(&slot.group).filter(|group| {
+        spec.kind == JobKind::Service
+            && !group.keeps_files()
+            && group.tasks.iter().any(|task| task.run.container().is_some())
+    })?;
+    let (last, outcome) = cluster.state().outcomes(slot).last()?;
+    let earlier = cluster.state().spec(&last.generation.spec)?;
+    let is_restarted = outcome.end == TaskEnd::Stopped
+        && spec.update.is_restart_of(&earlier.update)
+        && earlier.group(&slot.group)?.runs_like(group);
+    let card = cluster.state().node(&last.node)?;
+    let can_return = !card.cordoned
+        && !cluster.declines(&last.node)
+        && group.may_be_on(&last.node, card)
+        && feasibility::bears(cluster, &last.node, slot, group);
+    (is_restarted && can_return).then_some(last.node)
 }

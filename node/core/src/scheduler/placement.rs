@@ -152,6 +152,7 @@ impl Scheduler {
         let (turn, alone) = (turn(spec.priority), format!("{job} at {}", spec.priority));
         let [group] = spec.groups.as_slice() else { return (turn, alone) };
         let may_go_anywhere = !group.keeps_files()
+            && !spec.is_tied_by_paths(group)
             && group.volumes().next().is_none()
             && group.max_per_node.is_none()
             && !group.has_affinity()

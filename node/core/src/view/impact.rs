@@ -217,7 +217,8 @@ impl<'a> View<'a> {
     fn likely_home(self, spec: &JobSpec, group: &GroupSpec, slot: &SlotId) -> Option<NodeId> {
         let all = volumes::copies::Volume::of_slot(self.cluster, spec, slot);
         let data = all.iter().find_map(|volume| Some(volume.for_slot(spec, slot)?.home()));
-        group.pinned_node().or(data).or(group.prefers)
+        let paths = || volumes::host_paths::home(self.cluster, slot);
+        group.pinned_node().or_else(paths).or(data).or(group.prefers)
     }
 }
 
@@ -269,9 +270,13 @@ impl<'a> Loss<'a> {
         let (ties, is_pinned) = (task.host_ties(), task.group.pinned_node().is_some());
         // Constraints select nodes that have its devices and read-only paths.
         let is_selective =
-            !is_pinned && !task.group.constraints.is_empty() && !task.group.writes_host_paths();
+            !is_pinned && task.group.selects_nodes() && !task.group.writes_host_paths();
         Err(if self.survivors.is_empty() {
-            Obstacle::new("there is no other node", "add two with `starling invite`")
+            let cluster = self.view.cluster;
+            match cluster.state().nodes().any(|(node, _)| cluster.is_lost(node)) {
+                true => Obstacle::new("no other node is reachable", "see `starling status`"),
+                false => Obstacle::new("there is no other node", "add two with `starling invite`"),
+            }
         } else if task.spec.global {
             Obstacle::new("it has one replica on each node", "let it run on another node too")
         } else if !ties.is_empty() && !is_selective {
@@ -284,6 +289,9 @@ impl<'a> Loss<'a> {
                 }
                 Some(_) => {
                     "use relative paths, named volumes or shares, with `starling compose up --copies 2`"
+                }
+                None if !task.group.writes_host_paths() => {
+                    "select the nodes that have the path by a constraint, or use a share"
                 }
                 None => "use a replicated volume or a share",
             };

@@ -13,6 +13,7 @@ use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
 
 use super::{TaskState, View};
 use crate::policy::rollout::does_the_same;
+use crate::policy::volumes::host_paths;
 use crate::policy::{dependencies, job_status, placer, volumes};
 use crate::problems::{Code, Condition, PLANNED_WORK};
 use crate::worker::allocation::{STUCK_AFTER, slow_crashes, streak_of};
@@ -177,7 +178,8 @@ impl View<'_> {
             .filter(|_| placer::waits_for_lost(cluster, &slot.job));
         let last_host = cluster.state().outcomes(slot).last().map(|(rank, _)| rank.node);
         let hosts = cluster.state().claims(slot).map(|(node, _)| *node).chain(last_host);
-        let nodes = hosts.chain(volumes::awaited_home(cluster, slot)).chain(placer);
+        let home = host_paths::home(cluster, slot).or_else(|| volumes::awaited_home(cluster, slot));
+        let nodes = hosts.chain(home).chain(placer);
         nodes.map(|node| cluster.node_name(&node)).collect()
     }
 

@@ -8,11 +8,15 @@ use gossip_core::spec::JobKind;
 
 use super::{Ended, TaskState, TaskView, View};
 use crate::policy::rollout::does_the_same;
+use crate::policy::volumes::host_paths;
 use crate::policy::{dependencies, network, placer, volumes};
 
 impl View<'_> {
     /// For whom an open slot waits, where that keeps it from being placed.
     pub(super) fn waits_for(self, slot: &SlotId) -> Option<String> {
+        if let Some(reason) = host_paths::wait_reason(self.cluster, slot) {
+            return Some(reason);
+        }
         if let Some(home) = volumes::awaited_home(self.cluster, slot) {
             return placer::lacks_placer(self.cluster, &slot.job)
                 .or_else(|| Some(volumes::wait_reason(self.cluster, slot, &home)));

@@ -319,7 +319,7 @@ impl Allocation {
         let group = spec.and_then(|spec| spec.group(&self.id.slot.group));
         Launch {
             origin: spec.and_then(JobSpec::origin).unwrap_or(self.id.slot.job),
-            forced_updates: spec.map_or(0, |it| it.update.anew),
+            forced_updates: spec.map_or(0, |it| it.update.recreations()),
             id: self.id.clone(),
             generation: self.generation,
             count: group.map_or(1, |group| group.count),

@@ -47,8 +47,8 @@ pub fn price(group: &GroupSpec, (used, of): (&Resources, &Resources), copies: u6
 
 /// What a node adds if the group prefers another. It outweighs load and fetching, but not a volume.
 pub fn preference_price(group: &GroupSpec, node: &NodeId) -> u64 {
-    let preferred =
-        group.prefers.or(group.host_grant.filter(|_| group.count == 1).map(|grant| grant.node));
+    let with_paths = group.host_grant.map(|grant| grant.node).or(group.source_node);
+    let preferred = group.prefers.or(with_paths.filter(|_| group.count == 1));
     if preferred.is_some_and(|preferred| preferred != *node) { 500_000 } else { 0 }
 }
 

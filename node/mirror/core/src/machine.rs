@@ -171,7 +171,7 @@ impl<N: Node> Machine<N> {
             .into_iter()
             .flat_map(|record| &record.holders);
         let (tenure, awaited) =
-            (own.map(|_| Tenure::new()), holders.copied().filter(|node| *node != me).collect());
+            (own.map(|_| Tenure::resume()), holders.copied().filter(|node| *node != me).collect());
         let mut machine = Self {
             me,
             nonce,

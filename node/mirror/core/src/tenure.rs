@@ -60,6 +60,8 @@ enum Phase<N> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tenure<N: Node> {
     phase: Phase<N>,
+    /// It began with a start of its node, whose disk may have been reverted meanwhile.
+    is_resumed: bool,
     pub(crate) goal: Option<Goal<N>>,
     /// False while an unknown proposal, or one for another primary, may be chosen.
     pub(crate) is_settled: bool,
@@ -80,6 +82,7 @@ impl<N: Node> Tenure<N> {
     pub(crate) fn new() -> Self {
         Self {
             phase: Phase::Opening(None, BTreeMap::new()),
+            is_resumed: false,
             goal: None,
             is_settled: false,
             is_contested: false,
@@ -92,6 +95,10 @@ impl<N: Node> Tenure<N> {
             released: 0,
             waiting_since: 0,
         }
+    }
+
+    pub(crate) fn resume() -> Self {
+        Self { is_resumed: true, ..Self::new() }
     }
 
     /// The position from which it serves, once it does.
@@ -114,6 +121,8 @@ impl<N: Node> Tenure<N> {
     }
 
     /// Calls `begin_run` if it may now begin to serve. It waits `patience` for absent replicas.
+    /// After a start it also waits for the other voters and holders: any of them may be the only one
+    /// that remembers a later stamp.
     pub(crate) fn try_open(
         &mut self,
         now: Millis,
@@ -128,7 +137,10 @@ impl<N: Node> Tenure<N> {
             && let Phase::Opening(since, heard) = &mut self.phase
         {
             let is_known = |node: &N| *node == record.primary || heard.contains_key(node);
-            if record.in_sync.keys().all(is_known) || now >= *since.get_or_insert(now) + patience {
+            let others = record.voters.keys().chain(&record.holders).filter(|_| self.is_resumed);
+            if record.in_sync.keys().chain(others).all(is_known)
+                || now >= *since.get_or_insert(now) + patience
+            {
                 self.phase = Phase::Open(begin_run());
             }
         }

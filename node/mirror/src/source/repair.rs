@@ -19,7 +19,7 @@ use crate::storage::blocks::{BLOCK_BYTES, Block, Checksum};
 const WAIT_FOR: Millis = 30_000;
 const RETRY_AFTER: Millis = 200;
 
-/// A block that no replica could supply is returned as it is.
+/// A block that no replica could supply is returned as it is. The caller must not use its content.
 pub(crate) async fn read(source: &Source, numbers: Range<u64>) -> io::Result<Vec<Block>> {
     let mut blocks = source.volume().read_copy().await?.read(numbers).await;
     let deadline = source.volume().host().now() + WAIT_FOR;

@@ -126,7 +126,7 @@ impl Block {
     }
 
     /// Whether nothing is left of it. A block that was unreadable on another copy arrives as zeros.
-    pub(crate) fn is_lost(&self) -> bool {
+    fn is_lost(&self) -> bool {
         self.found.is_none() || (self.recorded.is_damaged() && self.bytes.is_empty())
     }
 
@@ -175,6 +175,15 @@ pub(crate) fn bytes_of(blocks: &Range<u64>) -> Range<u64> {
 
 pub(crate) fn covering(offset: u64, length: usize) -> Range<u64> {
     offset / BLOCK..offset.saturating_add(length as u64).div_ceil(BLOCK)
+}
+
+/// The blocks at the ends of a write that keep some of their old content.
+pub(crate) fn partly_covered(offset: u64, length: usize) -> Vec<u64> {
+    let ends = [offset, offset.saturating_add(length as u64)];
+    let mut numbers =
+        Vec::from_iter(ends.into_iter().filter(|end| end % BLOCK != 0).map(|end| end / BLOCK));
+    numbers.dedup();
+    numbers
 }
 
 /// Splits a range at the multiples of `step`.

@@ -10,14 +10,14 @@ use std::sync::{Arc, Weak};
 use mirror_core::Position;
 
 use super::blocks::{
-    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, bytes_of,
-    covering, split,
+    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, covering,
+    partly_covered, split,
 };
 use super::conflicts;
 use super::disk::{Directory, File};
 use super::image::Zeros;
 use super::layers::Layers;
-use super::snapshot::Snapshot;
+use super::snapshot::{Snapshot, damaged_block};
 
 /// What can be known of a copy without waiting for its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,9 +133,10 @@ impl LocalCopy {
         self.layers.base.table.flagged.first_from(start)
     }
 
-    /// Returns the write as it was applied: extended to whole blocks, and with its new offset.
-    pub(crate) async fn write<'a>(
-        &mut self,
+    /// Extends a write to whole blocks, and returns it with its new offset. It fails if that would give
+    /// a new checksum to the rest of a damaged block.
+    pub(crate) async fn extend<'a>(
+        &self,
         offset: u64,
         bytes: &'a [u8],
     ) -> io::Result<(u64, Cow<'a, [u8]>)> {
@@ -143,16 +144,27 @@ impl LocalCopy {
         if numbers.end > self.size() / BLOCK {
             return Err(beyond_end());
         }
-        if bytes_of(&numbers) != (offset..offset + bytes.len() as u64) {
+        let partial = partly_covered(offset, bytes.len());
+        if !partial.is_empty() {
             let old = self.read(numbers.clone()).await;
+            let is_wrong = |block: &&Block| partial.contains(&block.number) && !block.is_intact();
+            if let Some(block) = old.iter().find(is_wrong) {
+                return Err(damaged_block(block.number));
+            }
             whole = Vec::from_iter(old.iter().map(Block::content)).concat().into();
             whole.to_mut()[(offset % BLOCK) as usize..][..bytes.len()].copy_from_slice(bytes);
         }
+        Ok((numbers.start * BLOCK, whole))
+    }
+
+    pub(crate) async fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let (offset, whole) = self.extend(offset, bytes).await?;
+        let numbers = covering(offset, whole.len());
         self.before_write(numbers.clone()).await;
-        for (number, content) in numbers.clone().zip(whole.chunks(BLOCK_BYTES)) {
+        for (number, content) in numbers.zip(whole.chunks(BLOCK_BYTES)) {
             self.put(number, content).await?;
         }
-        Ok((numbers.start * BLOCK, whole))
+        Ok(())
     }
 
     /// Returns the blocks that were not free yet.

@@ -86,8 +86,7 @@ test("a container gets another image, and its removal names the data that it del
   await dashboard.button("remove").click();
   await expect(dashboard.dialog).toContainText(/records.*\/scratch/);
   await dashboard.audit("dialog-remove");
-  await dashboard.submit();
-  await expect(dashboard.dialog.locator("[name=volumes]:invalid")).toBeFocused();
+  await expect(dashboard.dialog.locator("[name=volumes]")).not.toBeChecked();
   expect(imagesOf((await cluster.job("db")).spec)).toEqual(["sleeper:2"]);
   await dashboard.dialog.locator("[name=volumes]").check();
   await dashboard.confirm();
@@ -98,7 +97,7 @@ test("a container gets another image, and its removal names the data that it del
   await until(volumes).toEqual(["records"]);
 
   await cluster.n1.cli(["volume", "rm", "records"]);
-  await cluster.n1.cli(["image", "rm", "--force", "sleeper:1", "sleeper:2"]);
+  await cluster.n1.cli(["image", "rm", "--all-nodes", "--force", "sleeper:1", "sleeper:2"]);
 });
 
 test("a Compose project is deployed with variables, stopped, started and removed", async ({
@@ -150,7 +149,7 @@ test("a Compose project is deployed with variables, stopped, started and removed
 
   // This fails if the removal deleted the volume.
   await cluster.n1.cli(["volume", "rm", "shop_data"]);
-  await cluster.n1.cli(["image", "rm", "--force", "sleeper:1"]);
+  await cluster.n1.cli(["image", "rm", "--all-nodes", "--force", "sleeper:1"]);
 });
 
 test("a secret is created in the token's namespace, and reaches a task unchanged", async ({

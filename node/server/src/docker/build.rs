@@ -81,10 +81,12 @@ fn unpack(from: impl Read, to: &Path) -> io::Result<()> {
     };
     let mut archive = tar::Archive::new(plain.take(CONTEXT_BYTES_MAX));
     archive.set_preserve_permissions(true);
-    archive.unpack(to)?;
+    // An archive that ends at the limit also fails to unpack, with a misleading error.
+    let unpacked = archive.unpack(to);
     if archive.into_inner().limit() == 0 {
-        return Err(io::Error::other("it is larger than 16 GiB"));
+        return Err(io::Error::other("it is larger than 16 GiB; exclude files with .dockerignore"));
     }
+    unpacked?;
     io::copy(&mut from, &mut io::sink()).map(drop)
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_core::spec::PROJECT_LABEL;
 use serde_json::Value;
 
 use super::{entries, text, words};
@@ -11,19 +12,31 @@ pub(super) struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
     /// Each name has a list of values, or an object whose keys are the values.
-    pub(super) fn parse(json: &str, known: &[&str]) -> Result<Self, String> {
+    fn parse_any(json: &str) -> Result<Self, String> {
         let given: BTreeMap<String, Value> =
             serde_json::from_str(json).map_err(|error| format!("invalid filter: {error}"))?;
-        if let Some(unknown) = given.keys().find(|it| !known.contains(&it.as_str())) {
+        let values = |value: &Value| {
+            words(value).into_iter().chain(entries(value).map(|it| it.0.clone())).collect()
+        };
+        Ok(Self(given.iter().map(|(name, value)| (name.clone(), values(value))).collect()))
+    }
+
+    pub(super) fn parse(json: &str, known: &[&str]) -> Result<Self, String> {
+        let filters = Self::parse_any(json)?;
+        if let Some(unknown) = filters.0.keys().find(|it| !known.contains(&it.as_str())) {
             return Err(format!(
                 "invalid filter '{unknown}'; the supported ones are {}",
                 known.join(", ")
             ));
         }
-        let values = |value: &Value| {
-            words(value).into_iter().chain(entries(value).map(|it| it.0.clone())).collect()
-        };
-        Ok(Self(given.iter().map(|(name, value)| (name.clone(), values(value))).collect()))
+        Ok(filters)
+    }
+
+    /// The Compose project that they select.
+    pub(super) fn project(json: &str) -> Option<String> {
+        let name =
+            |label: &String| Some(label.strip_prefix(PROJECT_LABEL)?.strip_prefix('=')?.to_owned());
+        Self::parse_any(json).ok()?.values("label").iter().find_map(name)
     }
 
     pub(super) fn values(&self, name: &str) -> &[String] {

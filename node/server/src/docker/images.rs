@@ -356,7 +356,12 @@ async fn remove(call: &Call, name: String) -> Reply {
         .service
         .remove_image(
             &call.principal,
-            RemoveImageQuery { name: name.clone(), force: call.flag("force"), all_versions: false },
+            RemoveImageQuery {
+                name: name.clone(),
+                force: call.flag("force"),
+                all_nodes: false,
+                all_versions: false,
+            },
         )
         .await?;
     call.engine.events.other("image", "delete", &image.id.to_string(), &name);
@@ -373,9 +378,11 @@ async fn prune_labelled(call: &Call, filters: &super::Filters, all: bool) -> Rep
         if !is_unused || !filters.has_labels(&detail(call, &id).await?.config["config"]["Labels"]) {
             continue;
         }
-        let query = RemoveImageQuery { name: id, force: false, all_versions: false };
+        let query =
+            RemoveImageQuery { name: id, force: false, all_nodes: false, all_versions: false };
         match call.service.remove_image(&call.principal, query).await.map_err(Refusal::from) {
-            Err(Refusal(StatusCode::CONFLICT, _)) => {}
+            // It has a user, or only other nodes have it.
+            Err(Refusal(StatusCode::CONFLICT | StatusCode::NOT_FOUND, _)) => {}
             removed => {
                 gone.extend(deleted(&removed?));
                 bytes += image.bytes;
@@ -391,7 +398,8 @@ async fn prune(call: &Call) -> Reply {
     if !filters.values("label").is_empty() {
         return prune_labelled(call, &filters, all).await;
     }
-    let removed = call.service.prune_images(&call.principal, Prune { all, unused_s: None }).await?;
+    let removed =
+        call.service.prune_images(&call.principal, Prune { all, ..Prune::default() }).await?;
     ok(json!({
         "ImagesDeleted": deleted(&removed),
         "SpaceReclaimed": removed.on.iter().map(|it| it.removed.bytes).sum::<u64>(),

@@ -121,14 +121,17 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     no_content()
 }
 
-/// Removes only containers that were created through this API.
+/// Removes only containers that were created through this node's API.
 pub(super) async fn prune(call: &Call) -> Reply {
+    let node = call.service.node().to_string();
+    let is_own =
+        |container: &Container| container.record.as_ref().is_some_and(|record| record.node == node);
     let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
     for it in call
         .containers()
         .await?
         .iter()
-        .filter(|it| it.record.is_some() && !it.is_active() && filters.has_labels(&it.labels()))
+        .filter(|it| is_own(it) && !it.is_active() && filters.has_labels(&it.labels()))
     {
         match delete(call, it).await {
             // It was removed or started meanwhile.

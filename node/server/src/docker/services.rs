@@ -174,9 +174,11 @@ async fn update(call: &Call, name: &str) -> Reply {
 }
 
 async fn remove(call: &Call, name: &str) -> Reply {
-    let job = find(call, name).await?.view.id.to_string();
+    let job = find(call, name).await?;
+    // Swarm deletes the anonymous volumes of its own tasks.
+    let query = RemoveQuery { wait_s: 0, volumes: job.spec.labels.contains_key(SPEC_LABEL) };
     call.service
-        .remove_job(&call.principal, job, RemoveQuery { wait_s: 0 }, Ack::default())
+        .remove_job(&call.principal, job.view.id.to_string(), query, Ack::default())
         .await?;
     Ok(StatusCode::OK.into_response())
 }

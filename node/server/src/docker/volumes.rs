@@ -11,7 +11,7 @@ use starling_api::file::volume_options::{self, LABELS_KIND as OPTIONS};
 use starling_api::frameworks::docker::Record;
 use starling_api::times::timestamp;
 use starling_api::volumes::replication::ReplicationRequest;
-use starling_api::volumes::{CreateVolume, RemoveVolumeQuery, VolumesQuery};
+use starling_api::volumes::{CreateVolume, PruneVolumesQuery, RemoveVolumeQuery, VolumesQuery};
 
 use super::objects::Labels;
 use super::translate::is_unset;
@@ -206,11 +206,13 @@ async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
     Labels::write(call, "volume", name, &Value::Null).await
 }
 
-/// As under Docker, named volumes go only with `all`.
+/// As under Docker, only this node's volumes go, and named ones only with `all`.
 async fn prune(call: &Call) -> Reply {
     let (filters, mut removed, mut bytes) =
         (call.filters(&["all", "label", "label!"])?, Vec::new(), 0);
-    let prunable = call.service.prune_volumes(&call.principal, false).await?.volumes;
+    // A volume that was created without a name is anonymous only by its label.
+    let listing = PruneVolumesQuery { force: false, all: true, all_nodes: false };
+    let prunable = call.service.prune_volumes(&call.principal, listing).await?.volumes;
     let is_unused = |it: &&Value| {
         (it["Labels"].get(ANONYMOUS_LABEL).is_some()
             || (!filters.values("all").is_empty() && filters.is_true("all", true)))

@@ -115,7 +115,9 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             // A task has no say, whoever it runs as.
             Ok((stream, _)) if !admits_tasks && is_a_task(&stream) => drop((stream, permit)),
             Ok((stream, _)) => {
-                let caller = Principal::local(stream.peer_cred().ok().map(|peer| peer.uid()));
+                let peer = stream.peer_cred().ok();
+                let caller = Principal::local(peer.map(|peer| peer.uid()))
+                    .in_process(peer.and_then(|peer| peer.pid()?.try_into().ok()));
                 let is_remote = is_in_container(&stream) || is_relay(&stream);
                 let caller = if is_remote { caller.relayed() } else { caller };
                 let served = serve(stream, caller);

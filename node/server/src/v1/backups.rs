@@ -10,7 +10,7 @@ use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, BackupSettingsView, BackupStatus,
+    BackupList, BackupQuery, BackupReport, BackupSettingsView, BackupStatus, ConfigureBackups,
     PromoteRequest, PruneRequest, ReplaceRequest, RestoreRequest,
 };
 
@@ -20,7 +20,7 @@ use super::{NDJSON, decode, streamed};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/v1/backups/settings", configure_backups)
-            .body::<BackupSettings>(Role::Admin)
+            .body::<ConfigureBackups>(Role::Admin)
             .returns::<Accepted>()
             .uninterruptible(),
         Route::delete("/v1/backups/settings", disable_backups)
@@ -63,7 +63,7 @@ fn request<T>(body: Body<T>) -> Result<T, ServiceError> {
 async fn configure_backups(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
-    body: Body<BackupSettings>,
+    body: Body<ConfigureBackups>,
 ) -> Result<Json<Accepted>, ServiceError> {
     service.configure_backups(&principal, request(body)?).await.map(Json)
 }

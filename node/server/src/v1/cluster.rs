@@ -5,7 +5,6 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use gossip_core::quota::Quota;
 use serde_json::Value;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::{Path, Query};
@@ -17,6 +16,7 @@ use starling_api::member_types::{
     RevokedInvitation, Seek, Sought,
 };
 use starling_api::query::{AckQuery, EventQuery, NodesQuery, Page, PageQuery};
+use starling_api::types::settings::QuotaChange;
 use starling_api::types::{
     Accepted, Complaint, Copied, DownRequest, InvitationReply, InvitationRequest, Replica, Status,
 };
@@ -62,7 +62,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/quotas", list_quotas).query::<PageQuery>().returns::<Page<NamespaceView>>(),
         Route::post("/v1/quotas/{namespace}", set_quota)
             .query::<AckQuery>()
-            .body::<Value>(Role::Admin)
+            .body::<QuotaChange>(Role::Admin)
             .returns::<Accepted>()
             .uninterruptible(),
         Route::post("/v1/down", shut_down).body::<DownRequest>(Role::Admin).uninterruptible(),
@@ -184,7 +184,7 @@ async fn set_quota(
     Extension(principal): Extension<Principal>,
     Path(target): Path<String>,
     Query(AckQuery { ack }): Query<AckQuery>,
-    body: Result<Json<Quota>, JsonRejection>,
+    body: Result<Json<QuotaChange>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
     let request = decode(body, ErrorKind::Malformed, "bad_quota", "invalid quota")?;
     Ok(Json(service.set_quota(&principal, target, ack, request).await?).into_response())

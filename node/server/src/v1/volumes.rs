@@ -76,7 +76,7 @@ async fn prune_volumes(
     Extension(principal): Extension<Principal>,
     Query(query): Query<PruneVolumesQuery>,
 ) -> Result<Json<VolumeReport>, ServiceError> {
-    service.prune_volumes(&principal, query.force).await.map(Json)
+    service.prune_volumes(&principal, query).await.map(Json)
 }
 
 async fn inspect_volume(

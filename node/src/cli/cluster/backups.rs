@@ -2,6 +2,7 @@
 
 mod status;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,25 +10,26 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_agent::host::clock::wall_now;
-use starling_api::job::listed::{self, Pair};
+use starling_api::file::FILE_BYTES_MAX;
+use starling_api::job::listed::Pair;
 use starling_api::times::{self, timestamp};
 use starling_api::types::{Accepted, Complaint};
 use starling_api::volumes::backups::{
-    BackupEvent, BackupList, BackupQuery, BackupReport, BackupSettings, BackupState,
-    PromoteRequest, PruneReport, PruneRequest, Repository, RestoreReport, RestoreRequest,
-    Retention, VARIABLES, VolumeRestore,
+    BackupEvent, BackupList, BackupQuery, BackupReport, BackupSettingsView, BackupState,
+    ConfigureBackups, PromoteRequest, PruneReport, PruneRequest, Repository, RepositoryChange,
+    RestoreReport, RestoreRequest, RetentionChange, VARIABLES, VolumeRestore,
 };
 
 use crate::cli::errors::Failed;
-use crate::cli::job::run::bounded_file;
 use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::lines::Lines;
+use crate::client::removal::require_limits;
 use crate::client::{Answer, Client, Patience, parse};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Set the restic repository, schedule and retention for the whole cluster
+    /// Set the cluster's restic repository, schedule or retention; omitted settings stay
     Configure(ConfigureArgs),
     /// Stop making backups; the repository stays
     Disable,
@@ -66,17 +68,17 @@ pub(crate) enum BackupCommand {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ConfigureArgs {
-    /// An absolute path of this node, sftp:USER@HOST:PATH or s3:URL/BUCKET
-    repository: String,
+    /// An absolute path of this node, sftp:USER@HOST:PATH or s3:URL/BUCKET; needed the first time
+    repository: Option<String>,
     #[command(flatten)]
     credentials: Credentials,
-    /// A cron expression in UTC, or off
-    #[arg(long, value_name = "CRON", default_value = "@daily")]
-    schedule: String,
-    /// When a thirtieth of the stored data is read, or off [default: @daily, unless --schedule is off]
+    /// A cron expression in UTC, or off [at first: @daily]
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<String>,
+    /// When a thirtieth of the stored data is read, or off [at first: @daily, unless --schedule is off]
     #[arg(long, value_name = "CRON")]
     verify_schedule: Option<String>,
-    /// Keep the last N backups [without any --keep flag: 3 last, 7 daily and 4 weekly]
+    /// Keep the last N backups [at first, without any --keep flag: 3 last, 7 daily and 4 weekly]
     #[arg(long, value_name = "N")]
     keep_last: Option<u32>,
     /// Keep the last backup of each of N days
@@ -88,12 +90,15 @@ pub(crate) struct ConfigureArgs {
     /// Keep the last backup of each of N months
     #[arg(long, value_name = "N")]
     keep_monthly: Option<u32>,
-    /// The longest that a task is paused for its last changes
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = times::parse)]
-    max_pause: Duration,
-    /// Leave out this volume, or this mounted path of a project
+    /// The longest that a task is paused for its last changes [at first: 10s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    max_pause: Option<Duration>,
+    /// Also leave out this volume, host path or share, or a global job's or array's anonymous volumes
     #[arg(long, value_name = "NAME")]
     exclude: Vec<String>,
+    /// Undo an earlier --exclude
+    #[arg(long, value_name = "NAME")]
+    include: Vec<String>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -140,10 +145,10 @@ pub(crate) struct RestoreArgs {
     /// Become production although the original cluster answers
     #[arg(long, conflicts_with_all = ["part", "drill"])]
     force: bool,
-    /// Put one file or directory back: a path in --volume, or else an absolute path of a project
+    /// Put one file or directory back: a path in --volume, or else an absolute host path
     #[arg(long, group = "part", conflicts_with = "new_name")]
     path: Option<String>,
-    /// Restore only this volume, or this directory of a project into a volume
+    /// Restore only this volume, or this host directory into a volume
     #[arg(long, value_name = "NAME", group = "part")]
     volume: Option<String>,
     /// Restore the cluster without this volume, path or image
@@ -165,30 +170,29 @@ pub(crate) struct RestoreArgs {
 
 /// Surrounding white space is dropped, as restic does.
 fn read(path: &Path) -> Result<String, Complaint> {
-    let text = bounded_file(path).map_err(|error| error.to_string()).and_then(listed::text);
+    // The bytes are not decoded: a byte order mark is part of an existing repository's password.
+    let bytes = runtime::input::read_file(path, FILE_BYTES_MAX).map_err(|error| error.to_string());
+    let not_text = |error| format!("{error}; save the file as UTF-8");
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).map_err(not_text));
     text.map(|text| text.trim().to_owned()).map_err(|why| {
         Complaint::new("no_such_file", format!("cannot read {}", path.display())).because(why)
     })
 }
 
 impl Credentials {
-    fn for_repository(self, location: String) -> Result<Repository, Complaint> {
+    fn for_repository(self, location: String) -> Result<RepositoryChange, Complaint> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let [password, ssh_key, ssh_known_hosts] =
             [self.password_file, self.ssh_key, self.ssh_known_hosts]
                 .map(|path| path.as_deref().map(read).transpose());
-        let missing = || {
-            Complaint::new("bad_repository", "the repository needs a password")
-                .hint("use --password-file FILE, or set RESTIC_PASSWORD")
-        };
         let inherited = VARIABLES
             .into_iter()
             .filter(|_| location.starts_with("s3:"))
             .map(|name| (name.to_owned(), None));
         let env = starling_api::job::variables(inherited.chain(self.env).collect(), variable);
-        Ok(Repository {
+        Ok(RepositoryChange {
             location,
-            password: password?.or_else(|| variable("RESTIC_PASSWORD")).ok_or_else(missing)?,
+            password: password?.or_else(|| variable("RESTIC_PASSWORD")),
             env,
             ssh_key: ssh_key?,
             ssh_known_hosts: ssh_known_hosts?,
@@ -198,7 +202,9 @@ impl Credentials {
 
 impl RepositoryArgs {
     pub(super) fn repository(self) -> Result<Option<Repository>, Complaint> {
-        self.repository.map(|location| self.credentials.for_repository(location)).transpose()
+        self.repository
+            .map(|location| self.credentials.for_repository(location)?.over(None))
+            .transpose()
     }
 }
 
@@ -209,21 +215,38 @@ impl Selection {
 }
 
 impl ConfigureArgs {
-    fn settings(self) -> Result<BackupSettings, Complaint> {
-        let given = [self.keep_last, self.keep_daily, self.keep_weekly, self.keep_monthly];
-        let [last, daily, weekly, monthly] = given.map(Option::unwrap_or_default);
-        Ok(BackupSettings {
-            repository: self.credentials.for_repository(self.repository)?,
-            schedule: Some(self.schedule).filter(|cron| cron != "off"),
-            keep: if given == [None; 4] {
-                Retention::default()
-            } else {
-                Retention { last, daily, weekly, monthly }
+    async fn request(self, client: &mut Client) -> Result<ConfigureBackups, Failed> {
+        let exclude = self.exclusions(client).await?;
+        let repository = self.repository.map(|location| self.credentials.for_repository(location));
+        Ok(ConfigureBackups {
+            repository: repository.transpose()?,
+            schedule: self.schedule.map(|cron| Some(cron).filter(|cron| cron != "off")),
+            keep: RetentionChange {
+                last: self.keep_last,
+                daily: self.keep_daily,
+                weekly: self.keep_weekly,
+                monthly: self.keep_monthly,
             },
-            max_pause_ms: self.max_pause.as_millis().try_into().unwrap_or(u64::MAX),
-            exclude: self.exclude,
+            max_pause_ms: self
+                .max_pause
+                .map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
+            exclude,
             verify_schedule: self.verify_schedule,
         })
+    }
+
+    /// The whole new list, if the flags change it.
+    async fn exclusions(&self, client: &mut Client) -> Result<Option<Vec<String>>, Failed> {
+        if self.exclude.is_empty() && self.include.is_empty() {
+            return Ok(None);
+        }
+        let old = match client.get("/v1/backups/settings").await {
+            Err(error) if error.code() == Some("no_repository") => Vec::new(),
+            answer => answer?.parse::<BackupSettingsView>()?.exclude,
+        };
+        let mut all = BTreeSet::from_iter(old.into_iter().chain(self.exclude.clone()));
+        all.retain(|name| self.include.iter().all(|other| Path::new(name) != Path::new(other)));
+        Ok(Some(Vec::from_iter(all)))
     }
 }
 
@@ -233,11 +256,15 @@ pub(crate) async fn run(
     out: Output,
 ) -> Result<u8, Failed> {
     match command {
-        BackupCommand::Configure(args) => accepted(
-            &client.post("/v1/backups/settings", &args.settings()?, Patience::Unlimited).await?,
-            "backups are configured; `starling backup run` makes one now",
-            out,
-        )?,
+        BackupCommand::Configure(args) => {
+            require_limits(client, "the settings that you omit").await?;
+            let request = args.request(client).await?;
+            accepted(
+                &client.post("/v1/backups/settings", &request, Patience::Unlimited).await?,
+                "backups are configured; `starling backup run` makes one now",
+                out,
+            )?
+        }
         BackupCommand::Disable => {
             accepted(&client.delete("/v1/backups/settings").await?, "backups are disabled", out)?
         }

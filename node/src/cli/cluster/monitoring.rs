@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use gossip_core::moment::WallTime;
-use starling_api::job::listed;
+use runtime::input;
+use starling_api::file::FILE_BYTES_MAX;
 use starling_api::text::segment;
 use starling_api::times;
 use starling_api::types::monitoring::{
@@ -17,7 +18,7 @@ use starling_api::types::{Accepted, Complaint};
 use starling_core::view::Listing;
 
 use crate::cli::errors::Failed;
-use crate::cli::job::run::{bounded, bounded_file, warn_if_unreplicated};
+use crate::cli::job::run::warn_if_unreplicated;
 use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
 use crate::client::{Answer, Client, Patience};
@@ -103,11 +104,8 @@ pub(crate) enum SyslogCommand {
     Rm,
 }
 
-fn text(what: &str, bytes: std::io::Result<Vec<u8>>) -> Result<String, Complaint> {
-    let unreadable =
-        |why: String| Complaint::new("bad_file", format!("cannot read {what}")).because(why);
-    let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
-    Ok(listed::text(bytes).map_err(unreadable)?.trim_start_matches('\u{feff}').to_owned())
+fn text(what: &str, read: std::io::Result<String>) -> Result<String, Complaint> {
+    read.map_err(|error| Complaint::new("bad_file", format!("cannot read {what}")).because(error))
 }
 
 pub(super) fn report(
@@ -132,7 +130,11 @@ pub(crate) async fn alert(
 ) -> Result<u8, Failed> {
     match command {
         AlertCommand::Add(AddArgs { url, name, format, heartbeat, interval }) => {
-            let url = if url == "-" { text("the URL", bounded(std::io::stdin()))? } else { url };
+            let url = if url == "-" {
+                text("the URL", input::read_text(std::io::stdin(), FILE_BYTES_MAX))?
+            } else {
+                url
+            };
             let format = heartbeat.then_some(AlertFormat::Heartbeat).or(format);
             let request =
                 AddAlert { url, name, format, interval_s: interval.map(times::seconds_up) };
@@ -220,8 +222,11 @@ pub(crate) async fn syslog(
     const PATH: &str = "/v1/syslog";
     match command {
         SyslogCommand::Set { address, ca } => {
-            let ca =
-                ca.map(|path| text(&path.to_string_lossy(), bounded_file(&path))).transpose()?;
+            let ca = ca
+                .map(|path| {
+                    text(&path.to_string_lossy(), input::read_text_file(&path, FILE_BYTES_MAX))
+                })
+                .transpose()?;
             let settings = SyslogSettings { address: Some(address.clone()), ca };
             let answer = client.post(PATH, &settings, Patience::Ordinary).await?;
             report(&answer, out, |_| format!("the output of tasks is forwarded to {address}"))

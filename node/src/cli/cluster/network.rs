@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use gossip_core::overlay::Range;
 use gossip_core::spec::reference;
+use starling_api::file::FILE_BYTES_MAX;
 use starling_api::job::container::pair;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
@@ -151,7 +152,8 @@ pub(crate) async fn run(
             let read = |path: PathBuf| {
                 let unreadable =
                     Complaint::new("bad_file", format!("cannot read {}", path.display()));
-                std::fs::read_to_string(&path).map_err(|error| unreadable.because(error))
+                runtime::input::read_text_file(&path, FILE_BYTES_MAX)
+                    .map_err(|error| unreadable.because(error))
             };
             let (subnet, acme_ca) = (subnet.map(String::from), acme_ca.map(read).transpose()?);
             let request = ConfigureOverlay {

@@ -1,7 +1,5 @@
 //! `node`: the members of the cluster, as the agent that is asked sees them.
 
-use std::io::{self, Write as _};
-
 use clap::{Args, Subcommand};
 use gossip_core::resources::{show_bytes, show_cpu};
 use starling_agent::host::usage::FULL_BELOW_BYTES;
@@ -20,13 +18,6 @@ mod impact;
 mod inspect;
 mod remove;
 mod replace;
-
-pub(crate) fn is_confirmed(question: &str) -> io::Result<bool> {
-    write!(io::stderr(), "{question} [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
-}
 
 /// What can be done with nodes.
 #[derive(Clone, Debug, Subcommand)]

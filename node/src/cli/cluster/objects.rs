@@ -2,16 +2,17 @@
 //!
 //! Values come from a file or standard input, never from an argument, which other users can see.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use gossip_core::object::Kind;
 use gossip_core::spec::reference;
+use runtime::input;
 use starling_api::objects::{
     Base64, CreateObject, ObjectView, UpdateObject, VALUE_BYTES_MAX, check_size, parse_name,
+    too_large,
 };
 use starling_api::text::segment;
 use starling_api::types::{Accepted, Complaint};
@@ -216,17 +217,17 @@ fn path(kind: Kind, name: &str) -> String {
 }
 
 fn read_value(file: &Path) -> Result<Vec<u8>, Complaint> {
-    let (mut value, limit) = (Vec::new(), VALUE_BYTES_MAX as u64 + 1);
     let read = if file == Path::new("-") {
-        io::stdin().take(limit).read_to_end(&mut value)
+        input::read(io::stdin(), VALUE_BYTES_MAX)
     } else {
-        File::open(file).and_then(|it| it.take(limit).read_to_end(&mut value))
+        input::read_file(file, VALUE_BYTES_MAX)
     };
     // The path is not repeated: it may be the secret itself, passed by mistake.
-    read.map_err(|error| {
-        Complaint::new("bad_file", "cannot read the file with the value")
+    let value = read.map_err(|error| match error.kind() {
+        io::ErrorKind::FileTooLarge => too_large(),
+        _ => Complaint::new("bad_file", "cannot read the file with the value")
             .because(error)
-            .hint("pass the path of a file, or - for standard input")
+            .hint("pass the path of a file, or - for standard input"),
     })?;
     check_size(&value)?;
     Ok(value)

@@ -5,7 +5,7 @@
 //! with `-` in its place and the token in a pipe.
 
 use std::ffi::OsString;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
@@ -67,14 +67,11 @@ pub(crate) fn read(given: String) -> Result<(Token, String), Failed> {
     Ok((token, text.trim().to_owned()))
 }
 
-/// A whole page of anything else is not read.
+/// The limit leaves room for white space around the token.
 fn from_stdin() -> Result<String, Failed> {
-    let mut text = String::new();
-    let limit = u64::try_from(TOKEN_LENGTH_MAX).unwrap_or(u64::MAX) * 2;
-    std::io::stdin().lock().take(limit).read_to_string(&mut text).map_err(|error| {
+    runtime::input::read_text(std::io::stdin(), 2 * TOKEN_LENGTH_MAX).map_err(|error| {
         Failed::from(Complaint::new("bad_token", "no token on stdin").because(error))
-    })?;
-    Ok(text)
+    })
 }
 
 #[cfg(test)]

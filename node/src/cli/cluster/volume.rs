@@ -21,6 +21,7 @@ use crate::cli::errors::Failed;
 use crate::cli::image::save::Target;
 use crate::cli::output::table::Table;
 use crate::cli::output::{Format, Output};
+use crate::client::removal::require_limits;
 use crate::client::{Client, Patience};
 
 pub(crate) const ABOUT: &str = "A task that names a volume runs on the node that has it, or waits.\n\n\
@@ -91,8 +92,14 @@ pub(crate) enum VolumeCommand {
         #[arg(short, long)]
         force: bool,
     },
-    /// List the volumes that nothing refers to, or delete them
+    /// List this node's unused anonymous volumes, or delete them
     Prune {
+        /// Include named volumes, except replicated and project volumes
+        #[arg(short, long)]
+        all: bool,
+        /// Include the volumes of other nodes
+        #[arg(long)]
+        all_nodes: bool,
         /// Delete them
         #[arg(short, long)]
         force: bool,
@@ -237,8 +244,10 @@ pub(crate) async fn run(
                 )?;
             }
         }
-        VolumeCommand::Prune { force } => {
-            let answer = client.delete_slowly(&format!("/v1/volumes?force={force}")).await?;
+        VolumeCommand::Prune { all, all_nodes, force } => {
+            require_limits(client, "named and replicated volumes, on all nodes").await?;
+            let path = format!("/v1/volumes?force={force}&all={all}&all_nodes={all_nodes}");
+            let answer = client.delete_slowly(&path).await?;
             report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
         }
         VolumeCommand::Export { copy, id, output } => {

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use gossip_core::spec::DEFAULT_NAMESPACE;
+use starling_agent::host::checkout;
 use starling_agent::host::launch::request::check_flags;
+use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{Project, Site, Stack};
 use starling_api::file::project::{
     ActionReport, ActionRequest, Home, ProjectJob, ProjectTask, ProjectView,
@@ -11,7 +13,7 @@ use starling_api::file::project::{
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Status};
 
-use super::project::{load, no_such_service};
+use super::project::{load, no_such_service, through_link};
 use super::{ProjectArgs, local};
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
@@ -27,6 +29,8 @@ pub(super) struct Deployment {
     pub(super) disabled: BTreeSet<String>,
     /// The value of `--copies`.
     pub(super) copies: Option<u8>,
+    /// The checkout that an `up` records.
+    pub(super) origin: Option<Origin>,
 }
 
 /// What of a deployed project a translation gives up.
@@ -49,6 +53,28 @@ fn older_agent() -> Failed {
     Complaint::new("no_such_route", "the agent is older than this command")
         .hint("upgrade and restart it, or use its own version of `starling`")
         .into()
+}
+
+/// Refuses a directory that has only its name in common with the project.
+async fn origin(
+    project: &Project,
+    known: &[Checkout],
+    client: &mut Client,
+) -> Result<Origin, Failed> {
+    let machine = match client.door().local() {
+        Some(_) => client.get("/v1/status").await?.parse::<Status>()?.node.to_string(),
+        None => checkout::client_machine(),
+    };
+    let own = Checkout {
+        link: through_link(&project.directory),
+        ..checkout::describe(machine, &project.directory, &project.files)
+    };
+    let is_confirmed =
+        project.has_stated_name || known.iter().any(|known| checkout::recognises(&own, known));
+    if !is_confirmed && !known.is_empty() {
+        return Err(own.refusal(&project.name, known).into());
+    }
+    Ok(Origin { checkout: own, is_confirmed })
 }
 
 impl Deployment {
@@ -93,7 +119,10 @@ impl Deployment {
         project: Project,
         client: &mut Client,
     ) -> Result<Self, Failed> {
-        let found = Self::named(args, &project.name, client).await?;
+        let mut found = Self::named(args, &project.name, client).await?;
+        if let Some(known) = &found.view.checkouts {
+            found.origin = Some(origin(&project, known, client).await?);
+        }
         Ok(Self { disabled: project.disabled.clone(), project: Some(project), ..found })
     }
 
@@ -114,7 +143,14 @@ impl Deployment {
             }
             answer => answer?.parse()?,
         };
-        Ok(Self { route, view, project: None, disabled: BTreeSet::new(), copies: None })
+        Ok(Self {
+            route,
+            view,
+            project: None,
+            disabled: BTreeSet::new(),
+            copies: None,
+            origin: None,
+        })
     }
 
     pub(super) async fn refresh(&mut self, client: &mut Client) -> Result<(), Failed> {

@@ -20,7 +20,7 @@ use crate::client::{Client, Patience, parse};
 
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct EditArgs {
-    /// Deliver this file or directory of the checkout even if a task has changed it
+    /// Deliver this file or directory of the checkout even if a task may have written there
     #[arg(long, value_name = "PATH", value_parser = existing_path)]
     overwrite: Vec<PathBuf>,
 }
@@ -50,7 +50,11 @@ impl Delivery {
                 Some(source.join(Path::new(path).strip_prefix(top).ok()?))
             })
         };
-        list(paths.iter().filter_map(local).map(|path| path.components().collect()))
+        let all = paths.iter().filter_map(local).map(|path| path.components().collect());
+        match paths.len() < Report::NAMES_MAX {
+            true => list(all),
+            false => format!("at least {} files, such as {}", paths.len(), list(all.take(5))),
+        }
     }
 
     async fn send(&self, is_check: bool, client: &mut Client) -> Result<Report, Failed> {
@@ -60,9 +64,9 @@ impl Delivery {
         if report.conflicts.is_empty() {
             return Ok(report);
         }
-        Err(Complaint::new("edit_conflict", "files have changed both in this checkout and in the running project")
+        Err(Complaint::new("edit_conflict", "files of this checkout would replace or add to what a task may have written")
             .because(self.names(&report.conflicts))
-            .hint("to keep the live file, delete yours or fetch it with `starling compose cp`; to replace it, add --overwrite PATH")
+            .hint("to keep the live data, delete your file or fetch the live one with `starling compose cp`; to deliver yours, run `up --overwrite PATH`, and first remove a live directory that is to become a file, or the reverse")
             .into())
     }
 }
@@ -107,7 +111,7 @@ pub(super) async fn deliver(
                 History::default()
             }
             // It may be on an older node, or have a copy for each replica.
-            Err(_) if !is_project => {
+            Err(failed) if !is_project && failed.code() != Some("busy") => {
                 out.warn(&format!("warning: changes to {} are not applied; see `starling volume inspect {volume}`", list(mounts.into_values())));
                 continue;
             }
@@ -120,9 +124,11 @@ pub(super) async fn deliver(
             .map_err(std::io::Error::other)
             .flatten();
         let scan = scan.map_err(|error| {
-            Complaint::new("bad_file", "cannot read the project's files")
-                .because(error)
-                .hint("run this as their owner, or on a node")
+            let hint = match error.kind() {
+                std::io::ErrorKind::FileTooLarge => "remove outdated data from this checkout, or put large directories into the image or a named volume",
+                _ => "run this as their owner, or on a node",
+            };
+            Complaint::new("bad_file", "cannot read the project's files").because(error).hint(hint)
         })?;
         for (why, paths) in &scan.skipped {
             out.warn(&format!("warning: {} is not delivered: {why}", list(paths.clone())));

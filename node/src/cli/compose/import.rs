@@ -142,7 +142,7 @@ pub(super) async fn import(
         source.start().await?;
         deployment.refresh(client).await?;
         for job in &deployment.view.jobs {
-            client.delete(&format!("/v1/jobs/{}", job.view.id)).await?;
+            client.delete(&format!("/v1/jobs/{}?volumes=true", job.view.id)).await?;
         }
         created.extend((!is_copied).then_some(&project_volume));
     } else {

@@ -1,29 +1,31 @@
 //! Finds and loads a project's files.
 
 use std::io;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, PathBuf};
 
-use starling_api::file::compose::{Options, Project, dotenv};
-use starling_api::job::listed;
+use runtime::input;
+use starling_agent::host::checkout::{CURRENT, Invocation};
+use starling_api::file::FILE_BYTES_MAX;
+use starling_api::file::arguments::Arguments;
+use starling_api::file::compose::{Options, Project};
 use starling_api::types::Complaint;
 
 use super::ProjectArgs;
 use crate::cli::errors::Failed;
-use crate::cli::job::run::{bounded, bounded_file};
 use crate::cli::output::Output;
 
-const NAMES: [&str; 4] =
-    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-
-/// The first Compose file in this directory or one above, with its override file.
-fn default_files(start: &Path) -> Vec<PathBuf> {
-    let found =
-        start.ancestors().flat_map(|it| NAMES.map(|name| it.join(name))).find(|it| it.is_file());
-    let overrides = found
-        .iter()
-        .flat_map(|it| ["override.yaml", "override.yml"].map(|end| it.with_extension(end)));
-    let first_override = overrides.into_iter().find(|it| it.is_file());
-    found.into_iter().chain(first_override).collect()
+/// The directory as the shell names it, if the shell got there through a link.
+pub(super) fn through_link(directory: &Path) -> Option<PathBuf> {
+    let (typed, real) = (PathBuf::from(std::env::var_os("PWD")?), std::env::current_dir().ok()?);
+    let is_here = typed.canonicalize().ok()? == real;
+    let link = match directory.strip_prefix(&real) {
+        Ok(inside) => typed.join(inside),
+        Err(_) => {
+            let is_same = |above: &&Path| above.canonicalize().is_ok_and(|it| it == directory);
+            typed.ancestors().find(is_same)?.to_owned()
+        }
+    };
+    (is_here && link != directory).then_some(link)
 }
 
 pub(super) fn load(
@@ -32,8 +34,10 @@ pub(super) fn load(
     out: Output,
 ) -> Result<Project, Failed> {
     let is_piped = args.file.iter().any(|it| it == Path::new("-"));
-    let text = is_piped.then(|| bounded(io::stdin())).transpose()?;
-    load_with(args, services, text.as_deref().map(String::from_utf8_lossy).as_deref(), out)
+    let text = is_piped.then(|| input::read_text(io::stdin(), FILE_BYTES_MAX)).transpose();
+    let unreadable =
+        |error| Complaint::new("bad_file", "cannot read standard input").because(error);
+    load_with(args, services, text.map_err(unreadable)?.as_deref(), out)
 }
 
 /// `piped` is the content of the file `-`.
@@ -43,52 +47,37 @@ pub(super) fn load_with(
     piped: Option<&str>,
     out: Output,
 ) -> Result<Project, Failed> {
-    let full = |path: &PathBuf| {
-        absolute(path)
-            .map(|it| PathBuf::from(gossip_core::container::normalize_path(&it.to_string_lossy())))
+    let invocation = Invocation {
+        working_directory: std::env::current_dir()?,
+        variables: std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .collect(),
+        arguments: Arguments {
+            files: args.file.clone(),
+            name: args.project_name.clone(),
+            directory: args.project_directory.clone(),
+            env_files: args.env_file.clone(),
+        },
     };
-    let (here, stdin) = (std::env::current_dir()?, full(&"-".into())?);
-    let given = args.project_directory.as_ref().map(full).transpose()?;
-    let in_env_file = || {
-        let default = given.as_ref().unwrap_or(&here).join(".env");
-        let text =
-            listed::text(bounded_file(args.env_file.last().unwrap_or(&default)).ok()?).ok()?;
-        dotenv(&text, &|name| std::env::var(name).ok()).ok()?.remove("COMPOSE_FILE")
-    };
-    let listed_files = std::env::var("COMPOSE_FILE").ok().or_else(in_env_file);
-    let files = match listed_files.filter(|it| !it.is_empty()) {
-        _ if !args.file.is_empty() => args.file.clone(),
-        Some(list) => std::env::split_paths(&list).collect(),
-        None => default_files(given.as_ref().unwrap_or(&here)),
-    };
-    let files = files.iter().map(full).collect::<io::Result<Vec<_>>>()?;
-    let Some(first) = files.first().and_then(|it| it.parent()) else {
+    let Some(found) = invocation.options() else {
         let complaint = Complaint::new(
             "no_compose_file",
             "there is no Compose file in this directory or above",
         );
         return Err(complaint.hint("name one with -f FILE").into());
     };
+    // Each release has another name, and would be a new project with empty volumes.
+    let is_release = through_link(&found.directory).is_some_and(|link| link.ends_with(CURRENT));
     let options = Options {
-        directory: given.unwrap_or_else(|| first.to_owned()),
-        files,
-        name: args.project_name.clone(),
-        env_files: args.env_file.iter().map(full).collect::<io::Result<_>>()?,
+        folder: is_release.then(|| CURRENT.to_owned()),
         profiles: args.profile.clone(),
         services: services.to_vec(),
-        variables: std::env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-            .collect(),
+        ..found
     };
-    let read = |path: &Path| match bounded_file(path) {
-        _ if path == stdin => Ok(piped.map(str::to_owned)),
-        Ok(bytes) => listed::text(bytes).map(Some),
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) =>
-        {
-            Ok(None)
-        }
-        Err(error) => Err(error.to_string()),
+    let stdin = invocation.absolute(Path::new("-"));
+    let read = |path: &Path, limit| match piped {
+        Some(text) if path == stdin => input::read(text.as_bytes(), limit),
+        _ => input::read_file(path, limit),
     };
     let project = Project::load(&options, &read)?;
     project.warnings.iter().for_each(|it| out.warn(&format!("warning: {it}")));

@@ -18,7 +18,7 @@ use super::local::{self, Builds};
 use super::services::CommandArgs;
 use super::up::{select, send, warn};
 use crate::cli::errors::Failed;
-use crate::cli::job::run::{After, Wish, bounded_file, foreground, leave};
+use crate::cli::job::run::{After, Wish, foreground, leave};
 use crate::cli::output::Output;
 use crate::client::Client;
 
@@ -81,7 +81,7 @@ pub(super) async fn run(
         }
     }
     select(&mut stack, std::slice::from_ref(&args.service), !args.no_deps);
-    let prerequisites = stack.prerequisites(&bounded_file)?;
+    let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
     local::prepare(
         &mut stack.jobs,
         if args.build { Builds::All } else { Builds::Missing },

@@ -25,7 +25,7 @@ use super::services;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::{Interrupts, or_interrupt};
 use crate::cli::job::deploy::{say, show_plan, show_verdict, warn_of_conversions};
-use crate::cli::job::run::{bounded_file, warn_if_alone};
+use crate::cli::job::run::warn_if_alone;
 use crate::cli::output::Output;
 use crate::client::{Client, Patience, parse};
 
@@ -67,7 +67,7 @@ pub(super) struct UpArgs {
     no_recreate: bool,
     /// Make this node the project's home; no files or volumes are moved
     #[arg(long, conflicts_with = "no_recreate")]
-    move_home: bool,
+    pub(super) move_home: bool,
     /// Kill a container that is stopped after this many seconds
     #[arg(short, long, value_name = "SECONDS")]
     timeout: Option<u32>,
@@ -242,7 +242,7 @@ pub(super) async fn start(
         check_docker(&translated, deployment, out).await?;
     }
     let Translated { mut stack, home, .. } = translated;
-    let prerequisites = stack.prerequisites(&bounded_file)?;
+    let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
     local::prepare(&mut stack.jobs, args.builds(), client, out).await?;
     edits::deliver(&args.edits, deployment, &stack, client, out).await?;
     orphans(args, deployment, client, out).await?;
@@ -399,8 +399,9 @@ pub(super) async fn send(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
+    let request = UpRequest { origin: deployment.origin.clone(), ..request.clone() };
     let (mut lines, mut exit) =
-        (client.post_lines(&format!("{}/up", deployment.route), request).await?, 0);
+        (client.post_lines(&format!("{}/up", deployment.route), &request).await?, 0);
     while let Some(line) = lines.next().await? {
         match parse(&line)? {
             UpEvent::Warning { message } => out.warn(&format!("warning: {message}")),

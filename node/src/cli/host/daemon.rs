@@ -227,9 +227,7 @@ fn last_lines(path: &Path) -> io::Result<Vec<String>> {
 pub(crate) fn detach() -> io::Result<(OwnedFd, String)> {
     // Refused only to the leader of a process group, which has its own session already.
     let _leader = rustix::process::setsid();
-    let mut token = String::new();
-    let limit = u64::try_from(TOKEN_LENGTH_MAX).unwrap_or(u64::MAX) * 2;
-    io::stdin().lock().take(limit).read_to_string(&mut token)?;
+    let token = runtime::input::read_text(io::stdin(), 2 * TOKEN_LENGTH_MAX)?;
     let ready = rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?;
     let nothing = OpenOptions::new().read(true).open("/dev/null")?;
     rustix::stdio::dup2_stdin(&nothing)?;

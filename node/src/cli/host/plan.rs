@@ -25,7 +25,6 @@ use crate::cli::errors::Failed;
 use crate::cli::flags::job::JobArgs;
 use crate::cli::host::paths::Places;
 use crate::cli::host::settings;
-use crate::cli::job::run::bounded_file;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
@@ -63,7 +62,7 @@ pub(crate) async fn run(args: PlanArgs, places: &Places, out: Output) -> Result<
         &Outside {
             made_up: &made_up(0),
             variable: &|name| std::env::var(name).ok(),
-            file: &bounded_file,
+            file: &runtime::input::read_file,
         },
         check_flags,
     )?;

@@ -1,25 +1,21 @@
-//! `image rm` and `image prune`: images that are no longer wanted, on every node that has them.
+//! `image rm` and `image prune`: images that are no longer wanted, on this node or on all.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use clap::Args;
 use gossip_core::resources::show_bytes;
 use starling_api::image_types::{RemovedImages, RemovedOn};
 use starling_api::times;
+use starling_api::types::Complaint;
 
 use super::query;
 use crate::cli::errors::{FAILED, Failed};
 use crate::cli::job::stop::first;
-use crate::cli::output::{Format, Output};
+use crate::cli::output::{Format, Output, prompt};
+use crate::client::removal::require_limits;
 use crate::client::{Answer, Client};
 
-/// What goes along with names, and from where.
-const QUESTION: &str =
-    "This removes all images not used by a task or job from all nodes. Continue?";
-
-/// More is no yes.
-const ANSWER_BYTES_MAX: u64 = 64;
+const OTHER_NODES: &str = "images on the other nodes";
 
 /// The flags of `image rm`.
 #[derive(Args, Clone, Debug)]
@@ -27,7 +23,10 @@ pub(crate) struct RmArgs {
     /// Untag an image that is in use; it is removed when its tasks end
     #[arg(short, long)]
     force: bool,
-    /// Remove the name from every image that has it
+    /// Remove it from every node
+    #[arg(long)]
+    all_nodes: bool,
+    /// Remove the name from every image that has it, on every node
     #[arg(long)]
     all_versions: bool,
     /// Names, ids or id prefixes
@@ -38,9 +37,12 @@ pub(crate) struct RmArgs {
 /// The flags of `image prune`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PruneArgs {
-    /// Also remove tagged images on all nodes; prompts first on a terminal
+    /// Also remove tagged images; needs a confirmation or --force
     #[arg(short, long)]
     all: bool,
+    /// Prune every node
+    #[arg(long)]
+    all_nodes: bool,
     /// Remove only images unused for this long, such as 7d
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     unused: Option<Duration>,
@@ -51,10 +53,15 @@ pub(crate) struct PruneArgs {
 
 /// `starling image rm`.
 pub(super) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    let mut exit = 0;
+    if !args.all_nodes && !args.all_versions {
+        require_limits(client, OTHER_NODES).await?;
+    }
+    let (mut exit, all_nodes) = (0, args.all_nodes);
     for name in &args.names {
         let (name, force, all) = (query(name), args.force, args.all_versions);
-        let path = format!("/v1/images?name={name}&force={force}&all_versions={all}");
+        let path = format!(
+            "/v1/images?name={name}&force={force}&all_nodes={all_nodes}&all_versions={all}"
+        );
         let code = match client.delete_slowly(&path).await {
             Ok(answer) => tell(&answer, out)?,
             Err(failed) => failed.report_one(out.format.failures())?,
@@ -70,26 +77,22 @@ pub(super) async fn prune(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    if args.all && !args.force && io::stdin().is_terminal() && !agreed()? {
-        out.note("nothing was removed");
-        return Ok(FAILED);
+    let &PruneArgs { all, all_nodes, force, .. } = args;
+    if !all_nodes {
+        require_limits(client, OTHER_NODES).await?;
+    }
+    if all && !force {
+        let nodes = if all_nodes { "all nodes" } else { "this node" };
+        prompt::confirm(
+            &format!("This removes all images not used by a task or job from {nodes}. Continue?"),
+            Complaint::new("cancelled", "nothing was removed").hint("--force skips the question"),
+        )?;
     }
     let unused = args.unused.map(|time| format!("&unused_s={}", times::seconds_up(time)));
-    let path = format!("/v1/images/prune?all={}{}", args.all, unused.unwrap_or_default());
+    let path =
+        format!("/v1/images/prune?all={all}&all_nodes={all_nodes}{}", unused.unwrap_or_default());
     let answer = client.post_slowly(&path).await?;
     tell(&answer, out)
-}
-
-/// Whether somebody at a terminal says yes.
-fn agreed() -> Result<bool, Failed> {
-    eprint!("{QUESTION} [y/N] ");
-    let mut answer = String::new();
-    io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer)?;
-    Ok(is_yes(&answer))
-}
-
-fn is_yes(answer: &str) -> bool {
-    matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 
 /// Says what is gone where; whoever did not do it makes it a failure.
@@ -102,6 +105,10 @@ fn tell(answer: &Answer, out: Output) -> Result<u8, Failed> {
             let bytes =
                 removed.on.iter().fold(0, |sum: u64, on| sum.saturating_add(on.removed.bytes));
             out.note(&format!("{} freed", show_bytes(bytes)));
+            if !removed.kept_on.is_empty() {
+                let nodes = removed.kept_on.join(", ");
+                out.note(&format!("it stays on {nodes}; --all-nodes removes it there"));
+            }
         }
         Format::Quiet => {
             let mut ids: Vec<_> =
@@ -122,23 +129,4 @@ fn sentences(on: &RemovedOn) -> Vec<String> {
         on.removed.names.iter().map(|name| format!("{}: untagged {}", on.node, name.familiar()));
     let images = on.removed.images.iter().map(|id| format!("{}: removed {}", on.node, id.short()));
     names.chain(images).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_yes_is_one() {
-        for (answer, is) in [
-            ("y\n", true),
-            (" YES \n", true),
-            ("", false),
-            ("\n", false),
-            ("n\n", false),
-            ("yo", false),
-        ] {
-            assert_eq!(is_yes(answer), is, "{answer:?}");
-        }
-    }
 }

@@ -16,20 +16,21 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_core::id::JobId;
 use gossip_core::spec::COUNT_MAX;
+use runtime::input;
 use starling_agent::host::launch::request::check_flags;
 use starling_api::actions::JobAction;
 use starling_api::deploy::{ApplyReport, ApplyRequest, Done};
 use starling_api::file::build::{Context, Job, with_sidecars};
 use starling_api::file::resources::{NeededVolume, Prerequisites};
-use starling_api::file::{self, order, schema};
+use starling_api::file::{self, REQUEST_BYTES_MAX, order, schema};
 use starling_api::frameworks::kubernetes;
-use starling_api::job::{Outside, listed};
+use starling_api::job::Outside;
 use starling_api::types::{Accepted, Complaint, JobDetail};
 
 use crate::cli::errors::Failed;
 use crate::cli::image::ensure::ensure;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::run::{bounded, bounded_file, ship, warn_if_alone};
+use crate::cli::job::run::{ship, warn_if_alone};
 use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
 use crate::client::jobs::{FileMode, act, job_path, send_file};
@@ -124,7 +125,7 @@ fn read_jobs(path: &Path, text: &str, client: &Client, out: Output) -> Result<Ve
     }
     let jobs = file::jobs(text)?.into_iter();
     let variable = |name: &str| std::env::var(name).ok();
-    let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
+    let outside = Outside { made_up: "", variable: &variable, file: &input::read_file };
     let here = client.door().local().and_then(|_socket| std::env::current_dir().ok());
     let mut context =
         Context { outside, directory: here.as_deref(), check: check_flags, notes: Vec::new() };
@@ -135,13 +136,13 @@ fn read_jobs(path: &Path, text: &str, client: &Client, out: Output) -> Result<Ve
 
 /// The file's text. What it names lies beside it.
 fn read(path: &Path) -> Result<String, Failed> {
-    let unreadable = |why: String| {
-        Complaint::new("bad_file", format!("cannot read {}", path.display())).because(why)
+    let text = if path == Path::new("-") {
+        input::read_text(io::stdin(), REQUEST_BYTES_MAX)
+    } else {
+        input::read_text_file(path, REQUEST_BYTES_MAX)
     };
-    let failed = |error: io::Error| unreadable(error.to_string());
-    let is_piped = path == Path::new("-");
-    let bytes = if is_piped { bounded(io::stdin()) } else { bounded_file(path) };
-    Ok(listed::text(bytes.map_err(failed)?).map_err(unreadable)?)
+    let unreadable = Complaint::new("bad_file", format!("cannot read {}", path.display()));
+    Ok(text.map_err(|error| unreadable.because(error))?)
 }
 
 /// Sends a file that the agent reads itself.

@@ -12,7 +12,7 @@ use starling_api::types::JobDetail;
 
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::run::{After, Wish, attend, bounded_file, detached, submit_uncut, task_names};
+use crate::cli::job::run::{After, Wish, attend, detached, submit_uncut, task_names};
 use crate::cli::job::start;
 use crate::cli::output::Output;
 use crate::cli::task::follow::Names;
@@ -62,7 +62,7 @@ pub(crate) async fn run(
     client.wait_for_disks(args.ack);
     let answer = client.get(&job_path(&args.job)).await.map_err(Failed::before_start)?;
     let detail: JobDetail = answer.parse()?;
-    let env = listed::all("--env-file", &args.env_file, args.env, bounded_file);
+    let env = listed::all("--env-file", &args.env_file, args.env, &runtime::input::read_file);
     let env = env.map_err(|bad| Failed::from(bad).before_start())?;
     let env = variables(env, |name: &str| std::env::var(name).ok());
     let request = DispatchRequest {

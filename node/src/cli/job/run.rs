@@ -15,8 +15,7 @@
 //! made before the first request, so that the job has one identity whatever
 //! becomes of the answer.
 
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -25,7 +24,6 @@ use gossip_core::spec::{JobSpec, TaskSpec};
 use starling_agent::host::clock::wall_now;
 use starling_agent::host::launch::request::check_flags;
 use starling_api::job::job_name::made_up;
-use starling_api::job::listed::FILE_BYTES_MAX;
 use starling_api::job::ship::Shipment;
 use starling_api::job::{JobRequest, Keyboard, Outside};
 use starling_api::times;
@@ -90,7 +88,7 @@ pub(crate) async fn run(args: RunArgs, client: &mut Client, out: Output) -> Resu
     let outside = Outside {
         made_up: &made_up(rand::random()),
         variable: &|name| std::env::var(name).ok(),
-        file: &bounded_file,
+        file: &runtime::input::read_file,
     };
     let refused = |complaint: Complaint| Failed::from(complaint).before_start();
     let shipment = job.shipment().map_err(refused)?;
@@ -164,18 +162,6 @@ pub(crate) async fn ship(
         files.bytes = Some(bytes);
     }
     Ok(())
-}
-
-/// The file's bytes, or one more than may be read of it.
-pub(crate) fn bounded_file(path: &Path) -> io::Result<Vec<u8>> {
-    bounded(std::fs::File::open(path)?)
-}
-
-/// The same of whatever can be read.
-pub(crate) fn bounded(from: impl io::Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    from.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// What becomes of a job that is over.
@@ -264,7 +250,7 @@ pub(crate) async fn attend(
         ended.as_ref().map_or_else(|failed| failed.code() == Some(UNPLACED), |_exit| true);
     if after == After::Removed
         && is_over
-        && let Err(failed) = client.delete(&path).await
+        && let Err(failed) = client.delete(&format!("{path}?volumes=true")).await
     {
         out.warn(&format!(
             "warning: {} finished but was not removed; run starling rm",

@@ -4,12 +4,13 @@
 //! keep the others from it: the exit code is the first failure's.
 
 use clap::Args;
-use starling_api::types::Accepted;
+use starling_api::types::{Accepted, JobDetail};
 
 use crate::cli::errors::Failed;
 use crate::cli::job::run::warn_if_alone;
 use crate::cli::output::{Format, Output};
 use crate::client::jobs::job_path;
+use crate::client::removal::require_limits;
 use crate::client::{AckArgs, Answer, Client};
 
 /// How long `rm` waits until a job's tasks are gone: they have ten seconds to end by themselves,
@@ -32,6 +33,9 @@ pub(crate) struct RmArgs {
     /// Accepted for Docker compatibility; running jobs are always stopped
     #[arg(short, long, hide = true)]
     force: bool,
+    /// Also delete the jobs' anonymous volumes, with their data
+    #[arg(short, long)]
+    volumes: bool,
     /// Do not wait until the tasks are removed
     #[arg(short, long)]
     detach: bool,
@@ -63,14 +67,24 @@ pub(crate) async fn stop(args: StopArgs, client: &mut Client, out: Output) -> Re
 
 /// `starling rm`.
 pub(crate) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
-    client.wait_for_disks(args.named.ack);
+    client.wait_for_disks(args.named.ack.clone());
     let mut exit = 0;
     for job in &args.named.jobs {
-        let wait = if args.detach { 0 } else { GONE_WITHIN_S };
-        let answer = client.delete_slowly(&format!("{}?wait_s={wait}", job_path(job))).await;
-        exit = first(exit, tell(answer, out)?);
+        exit = first(exit, tell(remove(job, &args, client).await, out)?);
     }
     Ok(exit)
+}
+
+async fn remove(job: &str, args: &RmArgs, client: &mut Client) -> Result<Answer, Failed> {
+    let path = job_path(job);
+    if !args.volumes {
+        let detail: JobDetail = client.get(&path).await?.parse()?;
+        if detail.spec.is_some_and(|spec| spec.has_anonymous_volumes()) {
+            require_limits(client, "the job's anonymous volumes").await?;
+        }
+    }
+    let wait = if args.detach { 0 } else { GONE_WITHIN_S };
+    client.delete_slowly(&format!("{path}?wait_s={wait}&volumes={}", args.volumes)).await
 }
 
 pub(crate) fn tell(answer: Result<Answer, Failed>, out: Output) -> Result<u8, Failed> {

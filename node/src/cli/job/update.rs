@@ -22,7 +22,7 @@ use crate::cli::errors::Failed;
 use crate::cli::flags::change::ChangeArgs;
 use crate::cli::image::ensure::ensure;
 use crate::cli::interrupt::Interrupts;
-use crate::cli::job::run::{bounded_file, warn_if_alone};
+use crate::cli::job::run::warn_if_alone;
 use crate::cli::job::stop::first;
 use crate::cli::output::{Format, Output};
 use crate::client::jobs::{act, change_to, job_path};
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: UpdateArgs, client: &mut Client, out: Output) -> R
     client.wait_for_disks(args.ack);
     let detail = look(&args.job, client).await?;
     let variable = |name: &str| std::env::var(name).ok();
-    let outside = Outside { made_up: "", variable: &variable, file: &bounded_file };
+    let outside = Outside { made_up: "", variable: &variable, file: &runtime::input::read_file };
     let request = UpdateRequest {
         fields: args.change.into(),
         rollback: args.rollback,

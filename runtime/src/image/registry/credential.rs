@@ -3,7 +3,7 @@
 //! Never shown: not in an error, not in a log, not by `Debug`.
 
 use std::fmt;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use data_encoding::BASE64;
@@ -14,7 +14,7 @@ use super::{CredentialHelpers, RegistryError};
 use crate::image::reference::HUB;
 
 /// A config with more is not one; with every registry of the world it has less.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Docker Hub's key in everybody's config.
 pub(super) const HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -109,16 +109,11 @@ struct Entry {
 /// If it cannot be read, is too long, or is not what it should be.
 pub fn read_docker_config(path: &Path) -> Result<DockerConfig, RegistryError> {
     let bad = |source| RegistryError::Credentials { path: path.to_owned(), source };
-    let mut bytes = Vec::new();
-    match std::fs::File::open(path) {
-        Ok(file) => file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(bad)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DockerConfig::default()),
-        Err(error) => return Err(bad(error)),
-    };
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(bad(io::Error::other("the credentials file is too large")));
+    match crate::input::read_text_file(path, FILE_BYTES_MAX) {
+        Ok(text) => parse(text.as_bytes()).map_err(bad),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DockerConfig::default()),
+        Err(error) => Err(bad(error)),
     }
-    parse(&bytes).map_err(bad)
 }
 
 fn parse(bytes: &[u8]) -> io::Result<DockerConfig> {

@@ -1,33 +1,38 @@
 //! The volume's side of a delivery. All contents are on disk before the first file changes.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Stat, Uid};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Edit, Edits, History, Version, hash, is_within};
+use super::{Action, Edit, Edits, History, Version, hash, is_within, join, too_large};
 use crate::volume::subtree::{self, Staging};
 use crate::volume::{ownership, tree};
 
 const LINK_BYTES_MAX: u64 = 4096;
-/// Each list of a report is cut here.
-const NAMES_MAX: usize = 50;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub written: usize,
     /// Those of them that had another content.
     pub replaced: Vec<String>,
-    /// Both sides have changed these. Nothing is written then.
+    /// These would replace or add to what a task may have written. Nothing is written then.
     pub conflicts: Vec<String>,
     /// It is not known which side has changed these.
     pub differing: Vec<String>,
     /// The checkout no longer has these.
     pub kept: Vec<String>,
+}
+
+impl Report {
+    /// Each list is cut here.
+    pub const NAMES_MAX: usize = 50;
 }
 
 struct Live {
@@ -51,18 +56,75 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(tree::names(directory.as_fd())?.iter().all(|name| name == Staging::NAME.as_bytes()))
 }
 
+fn exists(root: BorrowedFd<'_>, path: &str) -> bool {
+    subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW).is_ok()
+}
+
+/// Whether a task may have written this directory, or one of its entries.
+fn has_data(root: BorrowedFd<'_>, history: &History, directory: &str) -> io::Result<bool> {
+    if history.files.get(directory).is_some_and(|old| old.may_be_data) {
+        return Ok(true);
+    }
+    for name in tree::names(subtree::open_at(root, directory, OFlags::PATH)?.as_fd())? {
+        let path = join(directory, &String::from_utf8_lossy(&name));
+        let Ok(handle) = subtree::open_at(root, &path, OFlags::PATH | OFlags::NOFOLLOW) else {
+            return Ok(true);
+        };
+        let stat = rustix::fs::fstat(&handle)?;
+        let is_data = match history.files.get(&path) {
+            _ if path == Staging::NAME => false,
+            // A nested mount leaves an empty directory.
+            None => !(subtree::kind(&handle)?.is_dir() && is_empty(&handle)?),
+            Some(old) if old.may_be_data => true,
+            Some(old) => {
+                Version::read_since(Some(old.version), &handle, &stat)?.content()
+                    != old.version.content()
+            }
+        };
+        if is_data {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The directory that gains an entry for this new path, unless it is outside all mounts.
+fn extended_directory<'a>(
+    root: BorrowedFd<'_>,
+    (history, edits): (&History, &Edits),
+    path: &'a str,
+) -> Option<&'a str> {
+    let mut above = Path::new(path).ancestors().skip(1).filter_map(|above| above.to_str());
+    let is_mounted = |directory: &&str| {
+        history.received_at(directory).is_some()
+            || edits.mounts.iter().any(|mount| is_within(directory, mount))
+    };
+    above.find(|above| exists(root, above)).filter(is_mounted)
+}
+
 /// Reads the output of [`Scan::write`](super::Scan::write), whose paths must start with `prefix`.
+/// `reserve` gets the size of its list before that is decoded.
 pub fn apply(
     root: BorrowedFd<'_>,
     history: &mut History,
     prefix: &str,
     is_check: bool,
+    reserve: impl FnOnce(u64) -> io::Result<()>,
     input: impl Read,
 ) -> io::Result<Report> {
     let mut archive = tar::Archive::new(input);
     let mut entries = archive.entries()?.raw(true);
     let mut next = || entries.next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
-    let edits = Edits::read(next()?, prefix)?;
+    let list = next()?;
+    Edits::check_size(list.size())?;
+    reserve(list.size())?;
+    let edits = Edits::read(list, prefix)?;
+    if !history.has_capacity_for(edits.files.keys()) {
+        history.files.retain(|path, _| edits.files.contains_key(path) || exists(root, path));
+        if !history.has_capacity_for(edits.files.keys()) {
+            return Err(too_large("the volume would have received"));
+        }
+    }
     if is_check || edits.files.values().all(|edit| edit.action == Action::Record) {
         let report = compare(root, history, &edits)?;
         if !is_check {
@@ -101,11 +163,11 @@ fn record(history: &mut History, Edits { at, mounts, files, .. }: Edits) {
             files.contains_key(mount) && (is_within(top, mount) || is_within(mount, top))
         })
     });
-    files.into_iter().for_each(|(path, edit)| history.record(path, edit.version, at));
+    files.into_iter().for_each(|(path, edit)| history.record(path, edit, at));
 }
 
 fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result<Report> {
-    let mut report = Report::default();
+    let (mut report, mut directories) = (Report::default(), BTreeMap::new());
     for (path, edit) in &edits.files {
         let (live, mut is_blocked) = match Live::of(root, path) {
             Err(error)
@@ -116,7 +178,8 @@ fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result
             live => (live?, false),
         };
         let mut content = live.as_ref().map(|live| live.version.content());
-        let old = history.files.get(path).map(|old| old.version.content());
+        let delivered = history.files.get(path);
+        let old = delivered.map(|old| old.version.content());
         if let Some(live) =
             live.filter(|live| live.version.kind().is_dir() != edit.version.kind().is_dir())
         {
@@ -124,26 +187,36 @@ fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result
             is_blocked = !live.version.kind().is_dir() || !is_empty(&live.handle)?;
             content = content.and(old);
         }
+        let mut touches_data = || match delivered {
+            _ if content != old => Ok(true),
+            Some(delivered) => Ok(delivered.is_protected_from(edit.version)),
+            None => extended_directory(root, (history, edits), path).map_or(Ok(false), |above| {
+                if !directories.contains_key(above) {
+                    directories.insert(above, has_data(root, history, above)?);
+                }
+                io::Result::Ok(directories[above])
+            }),
+        };
         match edit.action {
             _ if content == Some(edit.version.content()) && !is_blocked => {}
             Action::Record if old == Some(edit.version.content()) => {}
             Action::Record => report.differing.push(path.clone()),
-            _ if is_blocked || (edit.action == Action::Write && content != old) => {
+            _ if is_blocked || (edit.action == Action::Write && touches_data()?) => {
                 report.conflicts.push(path.clone())
             }
             _ => {
                 report.written += usize::from(edit.has_content());
                 report.replaced.extend(
-                    (content.is_some() && report.replaced.len() < NAMES_MAX).then(|| path.clone()),
+                    (content.is_some() && report.replaced.len() < Report::NAMES_MAX)
+                        .then(|| path.clone()),
                 );
             }
         }
     }
-    let exists =
-        |path: &&String| subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
-    report.kept = edits.deleted.iter().filter(exists).take(NAMES_MAX).cloned().collect();
-    report.conflicts.truncate(NAMES_MAX);
-    report.differing.truncate(NAMES_MAX);
+    let kept = edits.deleted.iter().filter(|path| exists(root, path));
+    report.kept = kept.take(Report::NAMES_MAX).cloned().collect();
+    report.conflicts.truncate(Report::NAMES_MAX);
+    report.differing.truncate(Report::NAMES_MAX);
     Ok(report)
 }
 

@@ -8,12 +8,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Mode, OFlags};
 
-use super::{Action, Edit, Edits, FILES_MAX, History, Version, is_within, join, now_ms};
+use super::{Action, Edit, Edits, FILES_MAX, History, Version, join, now_ms, too_large};
 use crate::volume::archive::{Exact, empty_header};
 use crate::volume::subtree::{ENTRY_BYTES, split};
 
-/// A larger file with the recorded size and time is not read again.
-const ALWAYS_READ_BYTES: u64 = 64 << 10;
 const DELETED_MAX: usize = 100;
 
 /// How a checkout differs from what a volume has received.
@@ -54,29 +52,19 @@ impl Scan {
         (top, mounted): (&str, &Path),
         overwrite: &[PathBuf],
     ) -> io::Result<()> {
-        let is_first = !history.files.contains_key(top) && !history.is_unknown(top);
+        let is_first = history.received_at(top).is_none() && !history.is_unknown(top);
         let (mut left, mut seen, mut listed) =
             (vec![(top.to_owned(), mounted.to_owned())], BTreeSet::new(), BTreeSet::new());
         while let Some((path, source)) = left.pop() {
-            seen.insert(path.clone());
-            let is_forced = overwrite.iter().any(|forced| source.starts_with(forced));
-            let is_untracked = history.untracked.iter().any(|above| is_within(&path, above));
-            if is_untracked && path == top && source.exists() {
-                self.skip(
-                    "it has too many files to look for edits; name them with --overwrite",
-                    mounted,
-                );
-            }
-            let is_wanted = !is_untracked
-                || is_forced
-                || overwrite.iter().any(|forced| forced.starts_with(&source));
-            if !is_wanted || (path != top && self.edits.mounts.contains(&path)) {
+            seen.extend(history.files.get_key_value(&path).map(|(known, _)| known));
+            if path != top && self.edits.mounts.contains(&path) {
                 continue;
             }
-            let children = match seen.len() > FILES_MAX {
-                true => Err(io::Error::other(format!("the mount has over {FILES_MAX} files"))),
-                false => self.entry(history, (&path, &source), is_forced),
-            };
+            let is_forced = overwrite.iter().any(|forced| source.starts_with(forced));
+            let children = self.entry(history, (&path, &source), is_forced);
+            if self.edits.files.len() > FILES_MAX {
+                return Err(too_large(&format!("with {}, the edits are", mounted.display())));
+            }
             match children {
                 Ok(names) => {
                     left.extend(names.iter().map(|name| (join(&path, name), source.join(name))));
@@ -87,10 +75,9 @@ impl Scan {
                 Err(error) if is_first || is_forced => {
                     return Err(io::Error::other(format!("{}: {error}", source.display())));
                 }
-                Err(_)
-                    if history.files.get(&path).is_some_and(|old| changed_at(&source) < old.at) => {
+                Err(_) if history.received_at(&path).is_some_and(|at| changed_at(&source) < at) => {
                 }
-                Err(_) => self.skip("it cannot be read, or its mount has too many files", &source),
+                Err(_) => self.skip("it cannot be read", &source),
             }
         }
         let deleted = history
@@ -115,15 +102,11 @@ impl Scan {
             rustix::fs::open(source, OFlags::PATH | OFlags::CLOEXEC | links, Mode::empty())?;
         let (stat, old) =
             (rustix::fs::fstat(&handle)?, history.files.get(path).filter(|_| !is_forced));
-        let is_same = |old: &Version| {
-            old.size > ALWAYS_READ_BYTES
-                && (old.mode, old.size, old.modified)
-                    == (stat.st_mode, stat.st_size.cast_unsigned(), stat.st_mtime)
-        };
-        let version = old
-            .map(|old| old.version)
-            .filter(is_same)
-            .map_or_else(|| Version::read(&handle, &stat), Ok)?;
+        let is_unlisted = old.is_none() && !is_forced;
+        if is_unlisted && history.received_at(path).is_some_and(|at| changed_at(source) < at) {
+            return self.names(source, FileType::from_raw_mode(stat.st_mode));
+        }
+        let version = Version::read_since(old.map(|old| old.version), &handle, &stat)?;
         let is_executable = |version: Version| version.mode & 0o100 != 0;
         let action = match old {
             _ if !matches!(
@@ -136,7 +119,9 @@ impl Scan {
             _ if is_forced => Some(Action::Overwrite),
             None if history.is_unknown(path) => Some(Action::Record),
             // A new clone may have the seed of a file that a task has rewritten since.
-            Some(old) if old.may_be_data && !self.is_home => Some(Action::Record),
+            Some(old) if old.may_be_data && !old.is_compared && !self.is_home => {
+                Some(Action::Record)
+            }
             // Another checkout may only have another umask.
             Some(old)
                 if self.is_home
@@ -172,10 +157,12 @@ impl Scan {
             );
             self.sources.insert(path.to_owned(), source.to_owned());
         }
+        self.names(source, version.kind())
+    }
+
+    fn names(&mut self, source: &Path, kind: FileType) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in
-            version.kind().is_dir().then(|| source.read_dir()).transpose()?.into_iter().flatten()
-        {
+        for entry in kind.is_dir().then(|| source.read_dir()).transpose()?.into_iter().flatten() {
             match entry?.file_name().into_string() {
                 Ok(name) => names.push(name),
                 Err(name) => self.skip("its name is not UTF-8", &source.join(name)),
@@ -207,6 +194,7 @@ impl Scan {
             archive.append_data(&mut header, "edit", content)
         };
         let list = serde_json::to_vec(&self.edits)?;
+        Edits::check_size(list.len() as u64)?;
         add(list.len() as u64, &mut &list[..])?;
         for (path, Edit { version, .. }) in
             self.edits.files.iter().filter(|(_, edit)| !is_check && edit.has_content())

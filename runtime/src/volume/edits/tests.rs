@@ -46,7 +46,23 @@ impl Setup {
     }
 
     fn apply(&mut self, archive: &[u8]) -> io::Result<Report> {
-        apply(File::open(self.path("volume"))?.as_fd(), &mut self.history, "files", false, archive)
+        let root = File::open(self.path("volume"))?;
+        apply(root.as_fd(), &mut self.history, "files", false, |_| Ok(()), archive)
+    }
+
+    fn overwrite(&mut self, path: &str) -> io::Result<Report> {
+        let source = path.split('/').next().unwrap_or_default();
+        self.apply(&self.archive(source, &[self.path(path)])?)
+    }
+
+    /// Copies the checkout into the volume, as a conversion does.
+    fn convert(&mut self, author: Option<u32>) -> io::Result<()> {
+        let (root, mut archive) = (File::open(self.path("volume"))?, Vec::new());
+        subtree::export(File::open(self.path(""))?.as_fd(), "checkout", &mut archive)?;
+        let mut staging = subtree::Staging::new(root.as_fd())?;
+        staging.unpack(&archive[..], false)?;
+        staging.install("files", "aside", &[].into())?;
+        self.history.capture(root.as_fd(), "files", &[].into(), author)
     }
 
     fn deliver(&mut self, source: &str) -> io::Result<Report> {
@@ -76,8 +92,10 @@ fn random_edits_arrive_and_no_write_of_a_task_is_lost() -> io::Result<()> {
                     let edited = Vec::from_iter(
                         (0..3).filter(|at| own[*at].is_some() && own[*at] != delivered[*at]),
                     );
-                    let conflicts =
-                        Vec::from_iter(edited.iter().filter(|at| live[**at] != delivered[**at]));
+                    let has_data = (0..3).any(|at| live[at].is_some() && live[at] != delivered[at]);
+                    let conflicts = Vec::from_iter(edited.iter().filter(|at| {
+                        live[**at] != delivered[**at] || (delivered[**at].is_none() && has_data)
+                    }));
                     assert_eq!(
                         setup.deliver("checkout")?.conflicts.len(),
                         conflicts.len(),
@@ -153,7 +171,8 @@ fn without_a_history_only_later_edits_arrive() -> io::Result<()> {
     setup.write("checkout/log", "seed")?;
     assert_eq!(setup.deliver("checkout")?.differing, ["files/log", "files/table"]);
     setup.write("checkout/added", "new")?;
-    assert_eq!(setup.deliver("checkout")?.written, 1);
+    assert_eq!(setup.deliver("checkout")?.conflicts, ["files/added"]);
+    assert_eq!(setup.overwrite("checkout/added")?.written, 1);
     assert_eq!(setup.read("volume/files/table").as_deref(), Some("live"));
     assert_eq!(setup.read("volume/files/log"), None);
     Ok(())
@@ -202,7 +221,96 @@ fn a_new_clone_does_not_undo_what_a_task_wrote_before_the_conversion() -> io::Re
     setup.write("other/conf", "old")?;
     assert_eq!(setup.deliver("other")?.differing, ["files/table"]);
     setup.write("other/conf", "new")?;
+    assert_eq!(setup.deliver("other")?.conflicts, ["files/conf"]);
+    assert_eq!(setup.overwrite("other/conf")?.written, 1);
+    setup.write("other/conf", "newer")?;
     assert_eq!(setup.deliver("other")?.written, 1);
     assert_eq!(setup.read("volume/files/table").as_deref(), Some("live"));
+    Ok(())
+}
+
+#[test]
+fn a_backup_in_the_outdated_directory_does_not_reach_the_live_data() -> io::Result<()> {
+    for (file, conflicts) in [
+        ("balance", &["files/balance"][..]),
+        ("unpaid", &["files/unpaid"]),
+        ("queue/order", &["files/queue/order"]),
+        ("log/1", &["files/log", "files/log/1"]),
+    ] {
+        let mut setup = Setup::new()?;
+        setup.write("checkout/balance", "250")?;
+        fs::create_dir(setup.path("checkout/queue"))?;
+        setup.convert(None)?;
+        setup.write(&format!("checkout/{file}"), "100")?;
+        assert_eq!(setup.deliver("checkout")?.conflicts, conflicts);
+        assert_ne!(setup.read(&format!("volume/files/{file}")).as_deref(), Some("100"));
+        assert_eq!(setup.overwrite("checkout")?.conflicts, [""; 0]);
+        assert_eq!(setup.read(&format!("volume/files/{file}")).as_deref(), Some("100"));
+    }
+    Ok(())
+}
+
+#[test]
+fn an_author_edits_its_files_but_not_those_of_tasks() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    for name in ["conf/a", "conf/b", "data/seed"] {
+        setup.write(&format!("checkout/{name}"), "first")?;
+    }
+    setup.convert(Some(setup.path("checkout").metadata()?.uid()))?;
+    setup.write("volume/files/data/table", "live")?;
+    fs::create_dir(setup.path("volume/files/conf/mount-point"))?;
+    for name in ["conf/a", "conf/new/file", "data/seed", "top"] {
+        setup.write(&format!("checkout/{name}"), "second")?;
+    }
+    assert_eq!(setup.deliver("checkout")?.written, 4);
+
+    setup.write("checkout/data/journal", "old")?;
+    setup.write("checkout/conf/b", "restored")?;
+    File::open(setup.path("checkout/conf/b"))?.set_modified(UNIX_EPOCH)?;
+    assert_eq!(setup.deliver("checkout")?.conflicts, ["files/conf/b", "files/data/journal"]);
+    Ok(())
+}
+
+#[test]
+fn an_edit_is_found_among_files_that_the_history_does_not_list() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    for name in ["conf/a", "data/table"] {
+        setup.write(&format!("checkout/{name}"), "old")?;
+        setup.write(&format!("volume/files/{name}"), "old")?;
+    }
+    setup.write("volume/files/data/table", "live")?;
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(20));
+    pause();
+    setup.history = serde_json::from_str(r#"{"files": {}, "untracked": ["files"]}"#)?;
+    setup.history.complete(now_ms());
+    pause();
+    assert_eq!(setup.deliver("checkout")?.conflicts, [""; 0]);
+    setup.write("checkout/conf/a", "new")?;
+    assert_eq!(setup.deliver("checkout")?.conflicts, ["files/conf/a"]);
+    assert_eq!(setup.overwrite("checkout/conf/a")?.written, 1);
+    setup.write("checkout/conf/a", "newer")?;
+    assert_eq!(setup.deliver("checkout")?.written, 1);
+    assert_eq!(setup.read("volume/files/data/table").as_deref(), Some("live"));
+    Ok(())
+}
+
+#[test]
+fn lists_and_histories_have_a_limit() -> io::Result<()> {
+    let list = |count: usize| {
+        let deleted = vec!["\"a\""; count].join(",");
+        reencode_list(
+            format!(r#"{{"at":0,"mounts":[],"files":{{}},"deleted":[{deleted}]}}"#).as_bytes(),
+        )
+    };
+    assert!(list(FILES_MAX).is_ok() && list(FILES_MAX + 1).is_err());
+
+    let mut setup = Setup::new()?;
+    setup.write("checkout/a", "first")?;
+    setup.deliver("checkout")?;
+    let old = setup.history.files["files/a"].clone();
+    setup.history.files.insert("x".repeat(PATH_BYTES_MAX), old);
+    setup.write("checkout/b", "second")?;
+    assert_eq!(setup.deliver("checkout")?.written, 1);
+    assert_eq!(Vec::from_iter(setup.history.files.keys()), ["files", "files/a", "files/b"]);
     Ok(())
 }

@@ -214,6 +214,43 @@ fn a_last_copy_with_a_bad_sector_is_copied_and_reported() -> Outcome {
 }
 
 #[test]
+fn a_damaged_block_is_never_served_or_given_a_new_checksum() -> Outcome {
+    let write_bytes = |cluster: &mut Cluster, bytes: Range<u64>| {
+        let (export, content) = (export(cluster)?, vec![2; (bytes.end - bytes.start) as usize]);
+        cluster.call(async move {
+            export.write(bytes.start, &content).await?;
+            export.flush().await
+        })
+    };
+    let (start, end) = (OWN * PAGE, (OWN + 1) * PAGE);
+    for kind in DAMAGES {
+        let mut cluster = healthy(3, 16 * MIB)?;
+        write(&mut cluster, OWN - 1..OWN + 2, 1)?;
+        cluster.cut_power(1);
+        cluster.disk(1).files = Default::default();
+        damage(&cluster, 0, ("image", OWN), kind);
+        // The second primary has the block from a resync.
+        for primary in [0, 1] {
+            assert_eq!(cluster.primary(), Ok(primary));
+            assert!(read(&mut cluster, OWN).is_err(), "{kind:?}");
+            for bytes in [start + 512..start + 1024, start - 512..start + 512, end - 512..end] {
+                assert!(write_bytes(&mut cluster, bytes).is_err(), "{kind:?}");
+            }
+            let snapshot = cluster.call(SnapshotExport::begin(cluster.volume(primary)?))?;
+            assert!(read_from(&mut cluster, Arc::new(snapshot), OWN).is_err(), "{kind:?}");
+            assert_eq!([OWN - 1, OWN + 1].map(|block| read(&mut cluster, block)), [Ok(1), Ok(1)]);
+            cluster.move_to = Some(1);
+            cluster.recover()?;
+            assert_eq!([0, 1].map(|host| cluster.status(host).damage.damaged_blocks), [1, 1]);
+        }
+        write_bytes(&mut cluster, start - 512..end + 512)?;
+        assert_eq!(read(&mut cluster, OWN), Ok(2));
+        cluster.audit()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_stale_replica_repairs_its_primary() -> Outcome {
     for kind in DAMAGES {
         let mut cluster = healthy(3, 16 * MIB)?;
@@ -294,6 +331,26 @@ fn a_reverted_replica_is_not_promoted_while_its_primary_is_down() -> Outcome {
 }
 
 #[test]
+fn a_reverted_primary_waits_for_the_only_voter_that_can_tell() -> Outcome {
+    let mut cluster = healthy(3, 16 * MIB)?;
+    cluster.cut_power(1);
+    cluster.run(30_000)?;
+    let snapshot = cluster.disk(0).files.clone();
+    cluster.run(15_000)?;
+    let version = |cluster: &Cluster| cluster.status(0).record.map(|record| record.version);
+    let before = version(&cluster);
+    cut_site(&mut cluster);
+    cluster.disk(0).files = snapshot;
+    // The stale replica knows of no later write, and its vote gives the primary a lease.
+    [0, 1].into_iter().for_each(|host| cluster.boot(host));
+    let serves = |cluster: &Cluster| cluster.status(0).may_serve;
+    assert!(!cluster.run_until((2000, 10), serves)? && version(&cluster) > before);
+    cluster.boot(2);
+    assert!(!cluster.run_until((60_000, 10), serves)?);
+    Ok(())
+}
+
+#[test]
 fn the_copy_that_outlives_a_reverted_majority_is_kept() -> Outcome {
     for holders in [[0, 1], [0, 2]] {
         let mut cluster = healthy(3, 16 * MIB)?;
@@ -342,6 +399,15 @@ fn a_released_volume_opens_whole_after_a_power_cut_in_its_migration() -> Outcome
 
 fn snapshot(cluster: &mut Cluster) -> Outcome<Arc<SnapshotExport>> {
     cluster.call(SnapshotExport::begin(cluster.volume(0)?)).map(Arc::new)
+}
+
+#[test]
+fn a_primary_without_its_lease_gives_no_snapshot() -> Outcome {
+    let mut cluster = healthy(3, 16 * MIB)?;
+    locked(&cluster.network).cut.extend([[0, 1], [0, 2]]);
+    cluster.expect("a failover", |cluster| cluster.primary() == Ok(1))?;
+    assert!(cluster.status(0).is_exported && snapshot(&mut cluster).is_err());
+    Ok(())
 }
 
 #[test]

@@ -74,6 +74,28 @@ def test_scaling_fails_if_a_claim_cannot_be_replicated(target):
     assert kubectl.get("statefulset/db")["spec"]["replicas"] == 0
 
 
+def test_claim_waits_for_its_class(cluster, target):
+    kubectl, admin, data = target.kubectl, cluster.kubectl(), claim("data")
+    data["spec"]["storageClassName"] = "late"
+    kubectl.apply(database(data, replicas=1))
+
+    def reasons():
+        events = kubectl.read("events")["items"]
+        return [each["reason"] for each in events if each["involvedObject"]["name"] == "data-db-0"]
+
+    eventually("the claim's event", reasons, ["ProvisioningFailed"])
+    assert kubectl.get("pvc/data-db-0")["status"]["phase"] == "Pending"
+    assert target.tasks() == []
+    admin.apply(manifest("StorageClass", "late", provisioner="starling"))
+    kubectl.ready_pods("db", 1)
+    admin("delete", "storageclass/late")
+    kubectl("label", "pvc/data-db-0", "edited=yes")
+    assert (kubectl.get("pvc/data-db-0")["status"]["phase"], reasons()) == ("Bound", [])
+    kubectl("delete", "statefulset/db")
+    kubectl("delete", "pvc", "--all")
+    eventually("no volume", lambda: f"{kubectl.namespace}/data-db-0" in cluster.volumes(), False)
+
+
 def test_storage_classes(cluster, target):
     kubectl, admin = target.kubectl, cluster.kubectl()
     volume = Volume(cluster, f"{kubectl.namespace}/kept")

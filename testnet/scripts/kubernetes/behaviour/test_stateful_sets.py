@@ -139,7 +139,7 @@ def test_pods_reuse_pinned_images(target):
     pods = template("db", IDLE, {"image": tag, "imagePullPolicy": "Never"}, nodeName=host.name)
     kubectl.apply(workload("StatefulSet", pods))
     kubectl.ready_pods("db", 1)
-    host.cli("image", "rm", "--force", tag)
+    host.cli("image", "rm", "--force", "--all-nodes", tag)
     kubectl.delete_pod("db-0")
     kubectl("scale", "statefulset/db", "--replicas=2")
     kubectl.ready_pods("db", 2)

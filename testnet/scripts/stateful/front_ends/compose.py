@@ -35,7 +35,8 @@ class Project(Workload):
             "deploy": {"replicas": self.replicas, "update_config": {"monitor": "100ms"}},
         }
         tool = {**image, "profiles": ["tools"], "volumes": [f"dumps:{self.dumps.path}"]}
-        return {"services": {"db": db, "tool": tool}, "volumes": {"data": {}, "dumps": {}}}
+        volumes: dict[str, Any] = {"data": {}, "dumps": {}}
+        return {"name": self.name, "services": {"db": db, "tool": tool}, "volumes": volumes}
 
     def record_deletion(self) -> None:
         """`down -v` covers neither a disabled profile nor a stand-in for a host directory."""

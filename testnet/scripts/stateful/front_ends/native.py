@@ -67,9 +67,9 @@ class Service(Workload):
         self._cli("restart", "-d", self.name)
 
     def remove(self) -> None:
-        self._cli("rm", self.name, accept=["no_such_job"])
+        self._cli("rm", "--volumes", self.name, accept=["no_such_job"])
         if "reader" in self.features:
-            self._cli("rm", self.reader, accept=["no_such_job"])
+            self._cli("rm", "--volumes", self.reader, accept=["no_such_job"])
 
     def delete(self) -> None:
         self.remove()

@@ -1,10 +1,11 @@
 """What a step can do. To add an operation, write a function with `@operation` in one of these."""
 
-from . import cleanup, cluster_backups, disasters, faults, lifecycle, projects, volumes
-from .registry import BACKUPS, OPERATIONS, Choices, NotApplicable
+from . import cleanup, cluster_backups, disasters, faults, lifecycle, mistakes, projects, volumes
+from .registry import BACKUPS, MISTAKES, OPERATIONS, Choices, NotApplicable
 
 __all__ = [
     "BACKUPS",
+    "MISTAKES",
     "OPERATIONS",
     "Choices",
     "NotApplicable",
@@ -13,6 +14,7 @@ __all__ = [
     "disasters",
     "faults",
     "lifecycle",
+    "mistakes",
     "projects",
     "volumes",
 ]

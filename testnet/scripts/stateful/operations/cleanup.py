@@ -20,7 +20,7 @@ def prune(world: World, choose: Choices) -> bool:
         for volume in workload.volumes:
             if volume.unused:
                 volume.delete()
-    native = partial(clients.starling, "volume", "prune", "--force")
+    native = partial(clients.starling, "volume", "prune", "--force", "--all", "--all-nodes")
     docker = partial(clients.docker, "volume", "prune", "--force", "--all")
     return world.attempt(choose([native, native, docker]))
 
@@ -32,7 +32,7 @@ def collect(world: World, choose: Choices) -> bool:
     flags = choose([["--force"], ["--force", "--all"]])
     if choose([False, False, True]):
         return world.attempt(lambda: clients.docker("image", "prune", *flags))
-    return world.attempt(lambda: clients.starling("image", "prune", *flags))
+    return world.attempt(lambda: clients.starling("image", "prune", "--all-nodes", *flags))
 
 
 @operation(weight=3)

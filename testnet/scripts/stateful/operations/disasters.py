@@ -150,7 +150,7 @@ def replace_host(
     client = new if runs_on_new else world.cluster.first
     if backs_up_first and lost:
         run_backup(world, client, kept, "partial")
-    args = ["node", "replace", old.name]
+    args = ["node", "replace", "--if-backed-up", old.name]
     if successor is not None:
         target = world.cluster.hosts[successor]
         # A node holds one copy of a volume, so another replica's copy rules it out.

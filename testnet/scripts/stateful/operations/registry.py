@@ -11,6 +11,8 @@ T = TypeVar("T")
 
 # The group of the operations that use restic.
 BACKUPS = "backups"
+# The group of the commands that are typed on the wrong node or in the wrong directory.
+MISTAKES = "mistakes"
 
 
 class NotApplicable(Exception):

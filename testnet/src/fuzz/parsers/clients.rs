@@ -107,11 +107,10 @@ pub(crate) fn compose(text: &str) -> Result<Fate, String> {
         ..Default::default()
     };
     let load = |main: &str| {
-        let read = |path: &Path| {
-            Ok([("/p/c.yaml", main), ("/p/.env", env)]
-                .into_iter()
-                .find(|it| path == Path::new(it.0))
-                .map(|it| it.1.to_owned()))
+        let read = |path: &Path, limit| {
+            let files = [("/p/c.yaml", main), ("/p/.env", env)];
+            let file = files.into_iter().find(|(name, _)| path == Path::new(name));
+            runtime::input::read(file.ok_or(std::io::ErrorKind::NotFound)?.1.as_bytes(), limit)
         };
         compose::Project::load(&options, &read)
     };

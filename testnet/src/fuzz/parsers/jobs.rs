@@ -56,6 +56,14 @@ pub(crate) fn job_file(text: &str) -> Result<Fate, String> {
     ensure((1..=file::JOBS_MAX).contains(&tables.len()), "the job count is out of range")?;
     let padded = file::jobs(&format!("{text}\n")).map_err(|error| error.message)?;
     ensure(format!("{padded:?}") == format!("{tables:?}"), "a trailing newline changes the jobs")?;
+    if !text.contains('\r') {
+        let saved = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let saved = file::jobs(&saved).map_err(|error| error.message)?;
+        ensure(
+            format!("{saved:?}") == format!("{tables:?}"),
+            "saving on Windows changes the jobs",
+        )?;
+    }
     Ok(Fate::Taken)
 }
 
@@ -90,6 +98,7 @@ mod tests {
             ("stop_timeout", json!(format!("{}s", dice.range(1, 60)))),
             ("update_parallelism", json!(dice.range(1, 4))),
             ("read_only", json!(true)),
+            ("env", json!(["SCRIPT=cd /\nls\n"])),
             ("cap_drop", json!(["CHOWN"])),
             ("publish", json!([format!("{}:80", dice.range(1024, 9999))])),
         ];
@@ -141,7 +150,9 @@ mod tests {
             variant["user"] = Value::Null;
             assert_eq!(spec_of(variant.clone()), expected, "{variant}");
             let toml = format!("[web]\n{}", lines.join("\n"));
-            for text in [toml, json!({ "web": variant }).to_string()] {
+            let toml = toml.replace(r#""SCRIPT=cd /\nls\n""#, "'''SCRIPT=cd /\nls\n'''");
+            let from_windows = format!("\u{feff}{}", toml.replace('\n', "\r\n"));
+            for text in [toml, from_windows, json!({ "web": variant }).to_string()] {
                 assert_eq!(build(file::jobs(&text).expect(&text).remove(0)), expected, "{text}");
             }
         }

@@ -1,7 +1,8 @@
-//! The fuzz target for the short texts of Compose projects: dependencies, times and volume options.
+//! The fuzz target for the short texts of Compose projects: dependencies, times, volume options and command lines.
 
 use gossip_core::container::MountSpec;
 use gossip_core::moment::WallTime;
+use starling_api::file::arguments::Arguments;
 use starling_api::file::project::Condition;
 use starling_api::file::volume_options;
 use starling_api::times::parse_moment;
@@ -14,7 +15,7 @@ use crate::fuzz::{Fate, Input, Kind};
 pub(super) const EDITS: &str = r#"{"at":1,"mounts":["files"],"deleted":["files/b"],"files":{"files/a":
 {"version":{"hash":7,"mode":33188,"size":3,"modified":9},"owner":[0,0],"action":"Write"}}}"#;
 
-pub(super) fn seeds() -> [Input; 9] {
+pub(super) fn seeds() -> [Input; 10] {
     [
         "db:service_healthy:false,init:service_started:true",
         "2026-01-02T15:04:05+01:00",
@@ -23,6 +24,7 @@ pub(super) fn seeds() -> [Input; 9] {
         "cifs //nas/share username=a,password=b,,c",
         "sftp://backup@nas:2222//srv",
         "100Mi",
+        "docker-compose -H x --file=a.yml -fb.yml -p shop logs -f",
         "none /srv/../data bind,ro",
         "tmpfs tmpfs size=2m,uid=7",
     ]
@@ -36,6 +38,12 @@ pub(in crate::fuzz) fn text(text: &str) -> Result<Fate, String> {
     ensure(
         Condition::of_label(&label.join(",")) == dependencies,
         "the dependencies do not round-trip",
+    )?;
+    let words = Vec::from_iter(text.split(' ').map(str::to_owned));
+    let files = Arguments::parse(&words).unwrap_or_default().files;
+    ensure(
+        files.iter().all(|file| words.iter().any(|word| word.ends_with(&*file.to_string_lossy()))),
+        "a file is not on the command line",
     )?;
     let [earlier, later] = [1 << 40, 1 << 41].map(|now| parse_moment(text, WallTime(now)).ok());
     ensure(earlier <= later, "a later clock gives an earlier time")?;
@@ -74,6 +82,7 @@ pub(in crate::fuzz) fn text(text: &str) -> Result<Fate, String> {
     )?;
     Ok(
         if dependencies.is_empty()
+            && files.is_empty()
             && backend.is_none()
             && sized.is_none()
             && later.is_none()

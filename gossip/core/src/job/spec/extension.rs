@@ -12,8 +12,9 @@ use std::net::Ipv4Addr;
 use ciborium::Value;
 use serde::{Deserialize, Serialize};
 
-use super::{Program, TaskSpec};
+use super::{GroupSpec, Program, TaskSpec};
 use crate::container::LivePaths;
+use crate::job::constraint::Constraint;
 use crate::job::object_ref::FileAccess;
 
 /// Sorts after the optional fields that [`TaskSpec`] declares itself.
@@ -35,6 +36,46 @@ pub(super) fn load_pins(task: &mut TaskSpec) {
     {
         (image.platform, image.pins) = pins;
         task.unknown.remove(PINS);
+    }
+}
+
+/// Says that a group's constraint is not the user's. Sorts after the fields of [`GroupSpec`].
+const TIED: &str = "tied_by_paths";
+
+/// States the pin of a group's host paths as a constraint, which every agent enforces.
+pub(super) fn store_path_pin(group: &mut GroupSpec) {
+    if let Some(node) = group.path_pin() {
+        group.constraints = vec![Constraint::on(node)];
+        group.unknown.insert(TIED.to_owned(), true.into());
+    }
+}
+
+/// Reverses [`store_path_pin`]. An agent that lacks it may have added constraints, which then replace the pin.
+pub(super) fn load_path_pin(group: &mut GroupSpec) {
+    if let Some(node) = group.unknown.remove(TIED).and(group.source_node) {
+        group.constraints.retain(|rule| *rule != Constraint::on(node));
+    }
+}
+
+/// A node's id as text in every encoding. An agent passes unknown fields through JSON, which has no bytes.
+pub(super) mod node_as_text {
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use crate::id::NodeId;
+
+    pub(crate) fn serialize<S: Serializer>(
+        node: &Option<NodeId>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        node.map(|node| node.to_string()).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<NodeId>, D::Error> {
+        let text = Option::<String>::deserialize(from)?;
+        text.map(|text| text.parse().map_err(D::Error::custom)).transpose()
     }
 }
 
@@ -114,7 +155,10 @@ pub(super) fn load_options(task: &mut TaskSpec) {
 mod tests {
     use crate::codec;
     use crate::id::ContentHash;
-    use crate::job::container::{ContainerSpec, ImagePin, ImagePins, ImageSpec, RootSpec};
+    use crate::job::constraint::Constraint;
+    use crate::job::container::{
+        ContainerSpec, ImagePin, ImagePins, ImageSpec, MountOptions, MountSpec, RootSpec,
+    };
     use crate::job::spec::{JobKind, JobSpec, Program, TaskSpec};
 
     #[test]
@@ -130,6 +174,8 @@ mod tests {
         let (node, group) = (crate::id::NodeId::new([1; 32]), &mut spec.groups[0]);
         (group.prefers, group.host_grant) =
             (Some(node), Some(crate::container::HostGrant { node, fingerprint: id }));
+        (group.source_node, group.sources_to_create) = (Some(node), ["/srv".to_owned()].into());
+        group.sources_without_data = ["/opt".to_owned()].into();
         group.tasks[0].limits.cpu_shares = Some(512);
         let (_, blob) = spec.to_blob().expect("valid");
         assert_eq!(JobSpec::from_blob(&blob).expect("readable"), spec);
@@ -143,11 +189,49 @@ mod tests {
         };
         group.unknown.insert("prefers".into(), read(codec::to_cbor(&group.prefers.take())));
         group.unknown.insert("host_grant".into(), read(codec::to_cbor(&group.host_grant.take())));
+        group.source_node = None;
+        group.unknown.insert("source_node".into(), node.to_string().into());
+        let created = std::mem::take(&mut group.sources_to_create);
+        group.unknown.insert("sources_to_create".into(), read(codec::to_cbor(&created)));
+        let empty = std::mem::take(&mut group.sources_without_data);
+        group.unknown.insert("sources_without_data".into(), read(codec::to_cbor(&empty)));
         let task = &mut group.tasks[0];
         assert_eq!(task.limits.cpu_shares, None);
         assert_eq!(task.run.image().expect("an image").pins, None);
         (task.attached, task.has_image_volumes) = (false, false);
         task.unknown.extend(["attached", "has_image_volumes"].map(|it| (it.into(), true.into())));
         assert_eq!(codec::to_cbor(&older).expect("encoded"), blob);
+    }
+
+    #[test]
+    fn a_path_pin_binds_and_survives_an_agent_that_lacks_it() {
+        let node = crate::id::NodeId::new([1; 32]);
+        let mut container =
+            ContainerSpec::new(RootSpec::Image(ImageSpec::named("db".into())), vec![]);
+        container.mounts.push(MountSpec::Bind {
+            source: "/srv/db".into(),
+            target: "/data".into(),
+            read_only: false,
+            options: MountOptions::default(),
+        });
+        let task = TaskSpec::of(Program::Container(container.into()));
+        let mut spec = JobSpec::of_task("db".into(), JobKind::Service, 1, task);
+        spec.groups[0].source_node = Some(node);
+        let (hash, blob) = spec.to_blob().expect("valid");
+        let loaded = JobSpec::from_blob(&blob).expect("readable");
+        assert_eq!(loaded.groups, spec.groups);
+        assert_eq!(loaded.to_blob().expect("valid").0, hash);
+
+        let mut older: JobSpec = codec::from_cbor(&blob).expect("readable");
+        let group = &mut older.groups[0];
+        assert_eq!(group.named_node(), Some(node));
+        group.source_node = None;
+        group.unknown.insert("source_node".into(), node.to_string().into());
+        assert_eq!(codec::to_cbor(&older).expect("encoded"), blob);
+
+        // The user's own constraint on that node is not taken for a pin.
+        spec.groups[0].constraints = vec![Constraint::on(node)];
+        let loaded = JobSpec::from_blob(&spec.to_blob().expect("valid").1).expect("readable");
+        assert_eq!(loaded.groups, spec.groups);
     }
 }

@@ -61,13 +61,27 @@ pub struct GroupSpec {
     /// It has each number from 1 to its length; higher ones follow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub order: Vec<u32>,
-    // These two stay last and sorted: see `extension`.
+    // These stay last and sorted: see `extension`.
     /// Set by the node that accepts the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_grant: Option<HostGrant>,
     /// The node that gets its replicas whenever it can run them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefers: Option<NodeId>,
+    /// The node that its host paths refer to. The node that accepts the job sets it. It is no
+    /// constraint, so that it lapses with the mounts, or when the user selects nodes.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "super::extension::node_as_text"
+    )]
+    pub source_node: Option<NodeId>,
+    /// The host paths that the user asked every node to create.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources_to_create: BTreeSet<String>,
+    /// The host paths that were empty on the source node, so that any node's empty directory is as good.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources_without_data: BTreeSet<String>,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -120,14 +134,17 @@ impl GroupSpec {
         let (id, NodeCard { name, labels, .. }) = (*node, card);
         let place = LazyCell::new(|| Place { id, name: name.clone(), labels: labels.clone() });
         self.constraints.iter().all(|it| it.may_fit(&place))
+            && self.path_pin().is_none_or(|pinned| pinned == id)
             && self.pod().is_none_or(|pod| pod.affinity.allows(name, labels, None))
     }
 
     /// Whether a copy of the one is as good as one of the other: the same tasks, allowed in the same places.
     pub fn runs_like(&self, other: &Self) -> bool {
+        let pins = self.path_pin().zip(other.path_pin());
         let [own, other] =
             [self, other].map(|it| (&it.tasks, &it.constraints, &it.near, &it.avoid));
-        own == other
+        // A spec that no agent has accepted yet has no pin.
+        own == other && pins.is_none_or(|(own, other)| own == other)
     }
 
     /// Whether they agree in what counts only at the moment when a copy is placed.
@@ -218,8 +235,13 @@ impl GroupSpec {
     }
 
     /// The node that a constraint names by its full id.
-    pub fn pinned_node(&self) -> Option<NodeId> {
+    pub fn named_node(&self) -> Option<NodeId> {
         self.constraints.iter().find_map(Constraint::node)
+    }
+
+    /// The only node that may run it, by a constraint or by its host paths.
+    pub fn pinned_node(&self) -> Option<NodeId> {
+        self.named_node().or_else(|| self.path_pin())
     }
 
     /// Why this node runs it only with `--trust-jobs`.

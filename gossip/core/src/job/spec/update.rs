@@ -18,6 +18,9 @@ const MONITOR_MS: u64 = 5000;
 /// The longest that one may be watched: a day.
 const MONITOR_MS_MAX: u64 = 24 * 3600 * 1000;
 
+/// What a restart adds to [`UpdateSpec::anew`].
+const RESTART: u32 = 1 << 16;
+
 /// The rule of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateSpec {
@@ -27,7 +30,8 @@ pub struct UpdateSpec {
     /// How long a new copy must run before it counts as good, unless its checks say so sooner.
     #[serde(default = "monitor_ms")]
     pub monitor_ms: u64,
-    /// How often all copies were replaced though nothing changed.
+    /// How often all copies were replaced though nothing changed. The upper half counts restarts and
+    /// the lower half [recreations](Self::recreations), so whatever copies or compares it covers both.
     #[serde(default)]
     pub anew: u32,
     /// The most copies of each group that come to this spec. The others stay as they are until a
@@ -83,6 +87,22 @@ impl UpdateSpec {
             return Err(BadSpec::Monitor(self.monitor_ms));
         }
         Ok(())
+    }
+
+    /// Replaces all replicas, and keeps their writable layers. A successor that starts first cannot
+    /// take over a layer that is in use, so it is recreated.
+    pub fn restart(&mut self) {
+        self.anew = self.anew.wrapping_add(if self.starts_first { 1 } else { RESTART });
+    }
+
+    /// How often all replicas were given new writable layers though nothing changed.
+    pub fn recreations(&self) -> u32 {
+        self.anew % RESTART
+    }
+
+    /// Whether there was a restart since `earlier`, and no recreation.
+    pub fn is_restart_of(&self, earlier: &Self) -> bool {
+        self.anew != earlier.anew && self.recreations() == earlier.recreations()
     }
 
     /// How many copies of a group may still begin with this spec, where so many did.

@@ -15,9 +15,9 @@ use super::staging::{Original, Staging};
 use super::{Capture, writers};
 use crate::backups::manifest::{Content, Source};
 use crate::backups::restic::{Saved, path_of};
-use crate::backups::unpack::Location;
 use crate::backups::{blocking, failed};
 use crate::error::ServiceError;
+use crate::host::paths::Location;
 use crate::volumes::directories;
 
 /// An estimate counts the files that change in this time.

@@ -33,7 +33,7 @@ use crate::backups::operation::{Call, Progress};
 use crate::backups::repository::locks::Processes;
 use crate::backups::repository::{Backup, Repository};
 use crate::backups::restic::Site;
-use crate::backups::unpack::{Destination, Location};
+use crate::backups::unpack::Destination;
 use crate::backups::{Backups, Configured, cause, failed};
 use crate::error::{ServiceError, refusal};
 use crate::host::clock::wall_now;
@@ -219,8 +219,8 @@ impl Restore {
         let (agent, old, items) =
             (self.backups.agent.clone(), plan.old, plan.manifest.items.clone());
         self.commit(plan, Commit::default()).await?;
-        for item in &items {
-            self.place_path(plan, item).await?;
+        for index in 0..items.len() {
+            self.place_path(plan, index).await?;
         }
         // It may have returned meanwhile, and nothing has been taken from it yet.
         agent.store.read(move |reader| find_old(reader, &text)).await??;
@@ -252,14 +252,16 @@ impl Restore {
         self.backups
             .stage(Record::object(&plan.old), Some(plan.record.clone()), &mut commit)
             .await?;
+        commit.replaces_node = true;
         self.backups.agent.commit(&self.principal, commit, Ack::Replicated).await.map(drop)
     }
 
     async fn place_path(
         &mut self,
         plan: &mut Replacement,
-        item: &Item,
+        index: usize,
     ) -> Result<(), ServiceError> {
+        let item = plan.manifest.items[index].clone();
         let (Source::Path { path, .. }, Some(content)) = (&item.source, item.content()) else {
             return Ok(());
         };
@@ -269,12 +271,10 @@ impl Restore {
         {
             return Ok(());
         }
-        match self.backups.call(plan.new, Call::Locate(path.clone()), &self.progress).await? {
-            Location { is_shared: true, has_data: true } if !content.is_local => self
-                .report
-                .notices
-                .push(format!("{path} is on a share, and keeps its current data")),
-            _ => self.unpack(plan.new, content.clone(), Destination::Path(path.clone())).await?,
+        let placed = &mut plan.manifest.items[index];
+        placed.outcome = self.host_path(plan.new, path, content.clone()).await?;
+        if placed.content().is_none() {
+            plan.record.paths.remove(path);
         }
         self.commit(plan, Commit::default()).await
     }

@@ -15,6 +15,7 @@ use starling_api::volumes::backups::{LastBackup, ReplaceReport, ReplacedData};
 use starling_api::volumes::{CopyRole, CopyView, VolumeView};
 
 use super::available;
+use crate::backups::inventory::paths::is_vital;
 use crate::backups::inventory::{self, overlap};
 use crate::backups::manifest::architecture;
 use crate::backups::manifest::{DataId, Item, Job, Manifest, Node, Outcome, Source, name_of};
@@ -26,6 +27,7 @@ use crate::error::ServiceError;
 use crate::host::usage::FULL_BELOW_BYTES;
 use crate::peer::members::find;
 use crate::store::Reader;
+use crate::store::layouts::moved_path;
 
 pub(super) struct Replacement {
     pub(super) old: NodeId,
@@ -48,6 +50,16 @@ fn refusal(code: &str, message: String, hint: impl Into<String>) -> ServiceError
 fn view_of<'a>(volumes: &'a [VolumeView], copy: &VolumeCopy) -> Option<&'a VolumeView> {
     let (namespace, name) = name_of(copy);
     volumes.iter().find(|volume| volume.namespace == namespace && volume.name == name)
+}
+
+/// Whether a global job writes the path, and no job that leaves `old` mounts a part of it.
+fn is_per_node(jobs: &[Job], old: NodeId, path: &str) -> bool {
+    let writes = |job: &Job| job.spec.written_paths().any(|other| other == path);
+    let needs = |job: &Job| {
+        job.nodes.contains(&old) && job.spec.binds().any(|(other, _)| overlap(path, other))
+    };
+    jobs.iter().any(|job| job.spec.global && writes(job))
+        && !jobs.iter().any(|job| !job.spec.global && needs(job))
 }
 
 /// The new machine may have the old one's name. A node that is up is never the one that is meant.
@@ -112,6 +124,8 @@ impl Replacement {
             notices: Vec::new(),
         };
         plan.add_volumes(reader, card, &volumes);
+        plan.add_saved_paths(history);
+        plan.skip_moved_paths(reader);
         plan.add_backups(history);
         plan.choose_new(reader, new, &volumes)?;
         plan.nodes = NodeMap::replacing(old, plan.new, plan.nodes.cards);
@@ -181,7 +195,7 @@ impl Replacement {
         }
     }
 
-    fn add_backups(&mut self, history: &[Backup]) {
+    fn add_saved_paths(&mut self, history: &[Backup]) {
         // The inventory leaves out what a job can do without once its node is lost.
         let is_saved_path = |item: &&Item| {
             item.node == self.old
@@ -191,15 +205,32 @@ impl Replacement {
         let last =
             history.iter().find(|backup| backup.items().iter().any(|item| is_saved_path(&item)));
         for item in last.into_iter().flat_map(Backup::items).filter(is_saved_path) {
-            if self
-                .manifest
-                .items
-                .iter()
-                .all(|known| !overlap(known.source.name(), item.source.name()))
-            {
+            let name = item.source.name();
+            // What is below a vital path is restored apart from it.
+            let is_new = |known: &Item| {
+                let known = known.source.name();
+                !overlap(&known, &name) || (known != name && (is_vital(&known) || is_vital(&name)))
+            };
+            if self.manifest.items.iter().all(is_new) {
                 self.manifest.items.push(Item { outcome: Outcome::Planned, ..item.clone() });
             }
         }
+    }
+
+    /// A backup from before `--copies` has outdated data for these, and their live data has failed over.
+    fn skip_moved_paths(&mut self, reader: Reader<'_>) {
+        self.manifest.items.retain(|item| {
+            let Source::Path { path, is_definition: false, .. } = &item.source else { return true };
+            let Some(project) = moved_path(reader, Some(self.old), path) else { return true };
+            self.notices.push(format!(
+                "{path} is not restored, because the volume of the project {} has its live data",
+                project.name
+            ));
+            false
+        });
+    }
+
+    fn add_backups(&mut self, history: &[Backup]) {
         for item in &mut self.manifest.items {
             let id = item.data_id();
             let saved = history.iter().filter_map(|backup| {
@@ -348,17 +379,33 @@ impl Replacement {
 
     /// A job on the new node may have its own data at the same path.
     fn spare_used_paths(&mut self) {
-        let there = self.manifest.jobs.iter().filter(|job| job.nodes.contains(&self.new));
+        let old = self.manifest.node_name(&self.old).to_owned();
+        let Manifest { jobs, items, .. } = &mut self.manifest;
+        let there = jobs.iter().filter(|job| job.nodes.contains(&self.new));
         let used = Vec::from_iter(there.flat_map(|job| job.spec.written_paths()));
-        for item in &mut self.manifest.items {
-            if let Source::Path { path, .. } = &item.source
-                && !self.record.paths.contains_key(path)
-                && used.iter().any(|other| overlap(path, other))
+        items.retain_mut(|item| {
+            let Source::Path { path, .. } = &item.source else { return true };
+            if self.record.paths.contains_key(path)
+                || !used.iter().any(|other| overlap(path, other))
             {
-                self.notices.push(format!("a job uses {path} on the new node; choose another node, or restore it with `starling backup restore --volume {path} --as NAME`"));
-                item.outcome = Outcome::Omitted(String::new());
+                return true;
             }
-        }
+            let backup = item.data_id().and_then(|id| self.sources.get(&id));
+            let mut notice = format!("a job has its own {path} on the new node");
+            if let Some(LastBackup { id, .. }) = backup {
+                notice += &format!(
+                    "; `starling backup restore {id} --volume {path} --from {old} --as NAME` restores that of {old}"
+                );
+                if is_per_node(jobs, self.old, path) {
+                    self.notices.push(notice);
+                    return false;
+                }
+                notice += ", or choose another node";
+            }
+            self.notices.push(notice);
+            item.outcome = Outcome::Omitted(String::new());
+            true
+        });
     }
 
     fn select_jobs(&mut self) {

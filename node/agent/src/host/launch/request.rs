@@ -42,7 +42,7 @@ use super::words::{Fault, Reader};
 
 pub(crate) use self::here::Flaw;
 pub use self::here::Here;
-pub(crate) use self::sources::create_sources;
+pub(crate) use self::sources::{Sources, create_sources, is_empty_and_local};
 
 /// What a process finds programs with, unless its job says otherwise.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

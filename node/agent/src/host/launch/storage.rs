@@ -1,7 +1,7 @@
 //! A replica's writable layer and anonymous volumes: their names and their lifetime.
 //!
 //! Both belong to the job's origin, so they survive `stop` and `start`. The layer is replaced when
-//! the task changes or on `restart`. Volumes are never deleted before the job is removed.
+//! the task changes or is recreated. Volumes are never deleted before the job is removed.
 
 use std::collections::BTreeSet;
 

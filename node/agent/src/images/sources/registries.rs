@@ -12,7 +12,7 @@
 //! Read anew for each pull, so that nothing needs a restart. Must never: be shown.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use runtime::image::{
@@ -25,7 +25,7 @@ use serde_json::Value;
 const FILE: &str = "registries.json";
 
 /// A file with more is not one.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// How much of a key that means nothing is said.
 const KEY_SHOWN_MAX: usize = 40;
@@ -43,12 +43,8 @@ struct Settings {
 pub(super) fn options(data: &Path) -> Result<RegistryOptions, RegistryError> {
     let path = data.join(FILE);
     let bad = |source| RegistryError::Settings { path: path.clone(), source };
-    let settings = match std::fs::File::open(&path) {
-        Ok(file) => {
-            let mut bytes = Vec::new();
-            file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(bad)?;
-            parse(&bytes).map_err(bad)?
-        }
+    let settings = match runtime::input::read_text_file(&path, FILE_BYTES_MAX) {
+        Ok(text) => parse(text.as_bytes()).map_err(bad)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Settings::default(),
         Err(error) => return Err(bad(error)),
     };

@@ -3,7 +3,7 @@
 use starling_api::access::Role;
 use starling_api::types::Accepted;
 use starling_api::volumes::backups::{
-    BackupList, BackupQuery, BackupReport, BackupSettings, BackupSettingsView, BackupStatus,
+    BackupList, BackupQuery, BackupReport, BackupSettingsView, BackupStatus, ConfigureBackups,
     PromoteRequest, PruneRequest, ReplaceRequest, RestoreRequest,
 };
 
@@ -16,7 +16,7 @@ impl Service {
     pub async fn configure_backups(
         &self,
         principal: &Principal,
-        request: BackupSettings,
+        request: ConfigureBackups,
     ) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "configure_backups")?;
         self.parts.backups.configure(principal, request).await

@@ -156,6 +156,16 @@ impl Service {
         self.parts.projects.project_action(principal, name, request, translate).await
     }
 
+    /// Fails for a local Docker Compose whose directory only has this project's name.
+    pub async fn check_compose_client(
+        &self,
+        principal: &Principal,
+        project: &str,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Viewer, "check_compose_client")?;
+        self.parts.projects.check_compose_client(principal, project).await
+    }
+
     pub async fn place_container(
         &self,
         principal: &Principal,

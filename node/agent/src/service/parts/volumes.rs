@@ -3,8 +3,8 @@
 use starling_api::access::Role;
 use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
 use starling_api::volumes::{
-    CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, RemoveVolumeQuery,
-    VolumeReport, VolumeView, VolumesQuery,
+    CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
+    RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
 };
 use starling_core::view::Listing;
 
@@ -54,10 +54,10 @@ impl Service {
     pub async fn prune_volumes(
         &self,
         principal: &Principal,
-        force: bool,
+        query: PruneVolumesQuery,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "prune_volumes")?;
-        self.parts.volumes.prune_volumes(principal, force).await
+        self.parts.volumes.prune_volumes(principal, query).await
     }
 
     pub async fn move_volume(

@@ -180,6 +180,10 @@ pub(super) fn of_job(spec: &JobSpec) -> Vec<Need> {
         rebalances: _,
         order: _,
         prefers: _,
+        source_node: _,
+        // It applies only to bind mounts.
+        sources_to_create: _,
+        sources_without_data: _,
         // Only admins may use the host paths that need a grant.
         host_grant: _,
         unknown: _,

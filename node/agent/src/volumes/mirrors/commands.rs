@@ -492,7 +492,7 @@ impl VolumeManager {
             .map_err(|error| error.hint("stop its jobs first"))?;
         let primary = primary(volume).map_err(|error| {
             error.hint(format!(
-                "to give up its data, run `starling volume rm --force {}` first",
+                "try again when it is available; `starling volume rm --force {}` deletes its data on all nodes",
                 volume.reference()
             ))
         })?;

@@ -19,6 +19,8 @@ const ADDED_VALUES_MAX: usize = 200_000;
 pub(super) const LOCAL: &str = "x-local";
 /// Marks a bind mount whose source starts with `~`.
 pub(super) const IN_HOME: &str = "x-home";
+/// Lists the unknown options of a mount in short syntax, which Docker Compose ignores.
+const UNKNOWN_OPTIONS: &str = "x-unknown-options";
 
 type Convert = fn(&Value) -> Result<Value, String>;
 
@@ -286,6 +288,13 @@ pub(super) fn apply_defaults(service: &mut Value, directory: &Path, variables: &
     if let Some(all) = service.as_object_mut() {
         all.retain(|key, it| !(sizes.contains(&key.as_str()) && (*it == 0 || *it == "0")));
     }
+}
+
+/// Removes and returns the unknown options of a service's mounts.
+pub(super) fn take_unknown_mount_options(service: &mut Value) -> Vec<Value> {
+    let mounts = service.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+    let lists = mounts.filter_map(|mount| mount.as_object_mut()?.remove(UNKNOWN_OPTIONS));
+    lists.flat_map(|list| Vec::from_iter(items(&list).cloned())).collect()
 }
 
 /// The top-level resources that a service names.

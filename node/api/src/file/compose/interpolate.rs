@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use runtime::input::Text;
 use serde_json::Value;
 
 use super::Document;
+use crate::text::unix_line_ends;
 
 pub type Variables = BTreeMap<String, String>;
 type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -13,6 +15,8 @@ const DEPTH_MAX: usize = 16;
 /// Variables can repeat each other, so one value's size is limited, and so is their sum.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 const TOTAL_BYTES_MAX: usize = 16 << 20;
+
+pub(super) const NOT_TEXT: &str = "the variable is not valid UTF-8; save the file as UTF-8";
 
 fn is_name_char(it: char) -> bool {
     it.is_ascii_alphanumeric() || it == '_'
@@ -104,13 +108,14 @@ fn evaluate(
     }
 }
 
-/// Interpolates all values, and no keys.
+/// Interpolates all values, and no keys. `bytes` adds up the results of all documents of a file.
 pub(super) fn document(
     document: &mut Document,
     variables: &Variables,
+    bytes: &mut usize,
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
-    let (mut value, mut bytes) = (document.value.take(), 0);
+    let mut value = document.value.take();
     let mut pending = vec![(String::new(), &mut value)];
     while let Some((path, value)) = pending.pop() {
         match value {
@@ -121,8 +126,8 @@ pub(super) fn document(
                 warnings.extend(unset.iter().map(|it| {
                     document.locate(&path, &format!("{it} is not set; it counts as empty"))
                 }));
-                bytes += text.len();
-                if bytes > TOTAL_BYTES_MAX {
+                *bytes += text.len();
+                if *bytes > TOTAL_BYTES_MAX {
                     return Err(document.locate(&path, "the variables expand to more than 16 MiB"));
                 }
             }
@@ -144,9 +149,10 @@ pub(super) fn document(
     Ok(())
 }
 
-/// Reads a `.env` file. An error starts with its line number.
-pub fn dotenv(text: &str, outer: Lookup<'_>) -> Result<Variables, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+/// Reads a `.env` file, whose comments need not decode. An error starts with its line number.
+pub fn dotenv(file: &[u8], outer: Lookup<'_>) -> Result<Variables, String> {
+    let decoded = Text::decode(file);
+    let text = unix_line_ends(decoded.lossy());
     let (mut all, mut rest, mut bytes) = (Variables::new(), text.as_str(), 0);
     loop {
         rest = rest.trim_start();
@@ -161,7 +167,14 @@ pub fn dotenv(text: &str, outer: Lookup<'_>) -> Result<Variables, String> {
         let fail = |why: &str| format!("{}: {why}", text[..start].matches('\n').count() + 1);
         let separator = line.find(['=', ':']);
         let name = &line[..separator.unwrap_or(line.len())];
-        let name = name.strip_prefix("export ").unwrap_or(name).trim();
+        let name = name
+            .strip_prefix("export")
+            .filter(|rest| rest.starts_with([' ', '\t']))
+            .unwrap_or(name)
+            .trim();
+        if decoded.is_damaged(name) {
+            return Err(fail(NOT_TEXT));
+        }
         if name.is_empty() || !name.chars().all(|it| it.is_alphanumeric() || "_.-[]".contains(it)) {
             return Err(fail("expected NAME=VALUE"));
         }
@@ -185,6 +198,9 @@ pub fn dotenv(text: &str, outer: Lookup<'_>) -> Result<Variables, String> {
                 Some(expand(plain.split(" #").next().unwrap_or_default().trim_end())?)
             }
         };
+        if value.as_deref().is_some_and(|value| decoded.is_damaged(value)) {
+            return Err(fail(NOT_TEXT));
+        }
         bytes += value.as_ref().map_or(0, String::len);
         if bytes > TOTAL_BYTES_MAX {
             return Err(fail("the variables expand to more than 16 MiB"));

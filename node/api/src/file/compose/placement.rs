@@ -116,6 +116,9 @@ pub(super) fn place(job: &mut StackJob, spread: Spread, site: &Site<'_>) {
     let node = kept.unwrap_or(site.home.node);
     if job.is_pinned {
         pin(job, node);
+    } else if spread == Spread::Constrained {
+        let groups = job.spec.groups.iter_mut().filter(|group| group.has_host_paths());
+        groups.for_each(|group| group.source_node = Some(site.home.node));
     } else if spread == Spread::No
         && job.spec.groups.iter().all(|group| group.project_volume().is_none())
     {

@@ -210,7 +210,7 @@ fn as_released(job: &mut StackJob, old: &JobSpec) {
     job.spec.tasks_mut().for_each(|task| task.clear_options());
     job.spec.after.clone_from(&old.after);
     (job.spec.update.anew, job.is_pinned) = (old.update.anew, false);
-    let pinned = |spec: &JobSpec| spec.groups.first()?.pinned_node();
+    let pinned = |spec: &JobSpec| spec.groups.first()?.named_node();
     if let Some(node) = pinned(old).filter(|_| pinned(&job.spec).is_none()) {
         placement::pin(job, node);
     }

@@ -15,8 +15,9 @@ fn load(files: &[(&str, &str)]) -> Result<Project, Complaint> {
         variables: [("SET".to_owned(), "outer".to_owned())].into(),
         ..Options::default()
     };
-    let read = |path: &Path| {
-        Ok(files.iter().find(|it| Path::new("/app").join(it.0) == path).map(|it| it.1.to_owned()))
+    let read = |path: &Path, _| {
+        let file = files.iter().find(|it| Path::new("/app").join(it.0) == path);
+        Ok(file.ok_or(io::ErrorKind::NotFound)?.1.into())
     };
     Project::load(&options, &read)
 }
@@ -59,7 +60,7 @@ fn variables_follow_the_rules_of_compose() {
         "\u{feff}# c\r\nexport B=$A # c\r\nC='$A\\n'\nD=\"$B\\n\\$\n2\" # c\nE: x#y\nA\nNO\n";
     let expected = [("A", "a"), ("B", "a"), ("C", "$A\\n"), ("D", "a\n$\n2"), ("E", "x#y")];
     assert_eq!(
-        dotenv(text, &known),
+        dotenv(text.as_bytes(), &known),
         Ok(expected.map(|(a, b)| (a.to_owned(), b.to_owned())).into())
     );
 }

@@ -3,7 +3,8 @@
 //! A service becomes the job `PROJECT-SERVICE`, with its own name as a network alias.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use gossip_core::id::ContentHash;
 use gossip_core::object::Kind;
@@ -23,8 +24,9 @@ use crate::file::project::{
 };
 use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use crate::file::storage::Parts;
+use crate::file::{Files, REQUEST_BYTES_MAX};
 use crate::network::CreateNetwork;
-use crate::objects::{Base64, CreateObject, check_size};
+use crate::objects::{Base64, CreateObject, VALUE_BYTES_MAX, check_size, too_large};
 use crate::types::Complaint;
 use crate::volumes::replication::ReplicationRequest;
 
@@ -331,25 +333,34 @@ impl Project {
 
 impl Stack {
     /// `read` returns the content of a secret's or config's file.
-    pub fn prerequisites(
-        &self,
-        read: &dyn Fn(&Path) -> std::io::Result<Vec<u8>>,
-    ) -> Result<Prerequisites, Complaint> {
+    pub fn prerequisites(&self, read: Files<'_>) -> Result<Prerequisites, Complaint> {
         let mut all = Prerequisites {
             networks: self.networks.clone(),
             volumes: self.volumes.clone(),
             ..Prerequisites::default()
         };
+        let mut encoded_bytes = 0;
         for StackObject { kind, name, content } in &self.objects {
             let value = match content {
                 Content::Text(text) => text.clone().into_bytes(),
-                Content::File(path) => read(path).map_err(|error| {
-                    invalid(format!("{name}: cannot read {}: {error}", path.display()))
-                })?,
+                Content::File(path) => {
+                    read(path, VALUE_BYTES_MAX).map_err(|error| match error.kind() {
+                        ErrorKind::FileTooLarge => {
+                            too_large().because(format!("{name}: {}", path.display()))
+                        }
+                        _ => invalid(format!("{name}: cannot read {}: {error}", path.display())),
+                    })?
+                }
             };
             check_size(&value).map_err(|it| it.because(name))?;
+            let data = Base64::of(&value);
+            encoded_bytes += data.0.len();
+            if encoded_bytes > REQUEST_BYTES_MAX {
+                return Err(Complaint::new("too_large", "the project's secrets and configs exceed 12 MiB")
+                    .hint("create some with `starling secret create` or `starling config create`, and mark them `external`"));
+            }
             let list = if *kind == Kind::Secret { &mut all.secrets } else { &mut all.configs };
-            list.push(CreateObject { name: name.clone(), data: Base64::of(&value) });
+            list.push(CreateObject { name: name.clone(), data });
         }
         Ok(all)
     }
@@ -392,6 +403,7 @@ impl Stack {
         let services = self.jobs.into_iter().map(request).collect();
         UpRequest {
             home,
+            origin: None,
             moves_home: false,
             is_imported: false,
             services,

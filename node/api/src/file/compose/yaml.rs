@@ -2,19 +2,22 @@
 //!
 //! Scalars are typed as Go's YAML library types them, because Compose and kubectl use that.
 //!
-//! Invariant: the size of the text, its nesting and what its aliases expand to are bounded.
+//! Invariant: the nesting of a text and what it expands to are bounded. Callers limit its size.
+
+mod comments;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use granit_parser::{Event, Parser, ScalarStyle, Tag};
+use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 use serde_json::{Map, Value, json};
 
-const TEXT_BYTES_MAX: usize = 1 << 20;
+use self::comments::AdjacentComments;
+
 const DEPTH_MAX: usize = 64;
 /// Each value counts as its text and [`VALUE_BYTES`], every time that an alias repeats it.
 pub(super) const EXPANDED_BYTES_MAX: usize = 16 << 20;
-const VALUE_BYTES: usize = 64;
+pub(super) const VALUE_BYTES: usize = 64;
 
 /// One YAML document. Paths are keys joined by dots; list items have their list's path.
 #[derive(Clone, Debug)]
@@ -69,11 +72,9 @@ impl Document {
 /// The documents of a file, without the empty ones.
 pub fn documents(text: &str, file: &Path) -> Result<Vec<Document>, String> {
     let file = file.display().to_string();
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(format!("{file} is larger than 1 MiB"));
-    }
     let options = granit_parser::options! { emit_comments: false };
-    let parser = Parser::new_from_str_with_options(text.trim_start_matches('\u{feff}'), options);
+    let input = AdjacentComments(StrInput::new(text.trim_start_matches('\u{feff}')));
+    let parser = Parser::with_options(input, options);
     let mut events = parser.map(|it| match it {
         Ok((event, span)) => Ok((event, span.start.line())),
         Err(error) => Err(format!("{file}:{}: {}", error.marker().line(), error.info())),

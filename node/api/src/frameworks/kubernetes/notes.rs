@@ -29,6 +29,9 @@ pub struct Notes {
     /// A claim can only use a PersistentVolume.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_static: bool,
+    /// A static claim is only so because its class does not exist yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_class: bool,
     /// What the PersistentVolume of a claim leads to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<super::storage::Export>,
@@ -38,6 +41,9 @@ pub struct Notes {
     /// Identifies the parts in which a large Secret is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parts: Option<String>,
+    /// The node that accepted a workload's first `hostPath`. Another node may submit its jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_node: Option<gossip_core::id::NodeId>,
     /// A workload was deleted without its pods.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_orphaned: bool,

@@ -139,9 +139,12 @@ impl<'a> Translation<'a> {
     /// Makes the pod wait until a claim can be used.
     pub(super) fn require_claim(&mut self, name: &str) {
         self.require(Resource::Claim, name);
-        if self.find_claim(name).is_some_and(storage::awaits_volume) {
-            self.missing
-                .get_or_insert_with(|| format!("the claim {name:?} has no PersistentVolume yet"));
+        if let Some(claim) = self.find_claim(name).filter(|claim| storage::awaits_volume(claim)) {
+            let why = match Notes::of(claim).awaits_class {
+                true => format!("the claim {name:?} is pending: {}", storage::missing_class(claim)),
+                false => format!("the claim {name:?} has no PersistentVolume yet"),
+            };
+            self.missing.get_or_insert(why);
         }
     }
 

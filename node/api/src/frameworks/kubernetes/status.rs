@@ -148,6 +148,10 @@ impl Snapshot {
                     .into_iter()
                     .flat_map(|about| self.list(about))
                     .flat_map(|object| events::of(&object))
+                    .chain(
+                        self.stored(Resource::Claim)
+                            .filter_map(|claim| events::of_claim(&claim.value)),
+                    )
                     .collect()
             }
             Resource::Node => self.nodes.iter().map(nodes::node).collect(),

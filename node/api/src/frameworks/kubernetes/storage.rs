@@ -156,6 +156,21 @@ pub fn is_static(claim: &Value, volumes: &[&Value]) -> bool {
             && volumes.iter().any(|volume| class_name(volume) == class))
 }
 
+/// Whether a claim names no class, a built-in one, or one of these.
+pub fn has_known_class(claim: &Value, classes: &[&Value]) -> bool {
+    let name = class_name(claim);
+    ["", LOCAL_CLASS, STORAGE_CLASS].contains(&name)
+        || classes.iter().any(|class| meta(class, "name") == name)
+}
+
+/// Why a claim that awaits its class is pending.
+pub(super) fn missing_class(claim: &Value) -> String {
+    format!(
+        "storageclass {:?} not found; create it or a PersistentVolume of it, or use {LOCAL_CLASS:?} or {STORAGE_CLASS:?}",
+        class_name(claim)
+    )
+}
+
 /// Whether a stored claim is bound to this PersistentVolume.
 pub fn is_bound(claim: &Value, volume: &Value) -> bool {
     claim["spec"]["volumeName"] == meta(volume, "name") && Notes::of(claim).share.is_some()
@@ -291,9 +306,17 @@ pub fn claim_warnings(claim: &Value, notes: &Notes) -> Result<Vec<String>, Bad> 
             "spec.resources: the claim is a volume on one node's disk; its size is not enforced",
         ),
         (
-            !is_local && notes.share.is_none(),
+            !is_local && notes.share.is_none() && !notes.awaits_class,
             "spec: the claim waits for a free PersistentVolume of its size and access modes; for a token of one namespace, its claimRef must name the claim",
         ),
     ];
-    Ok(all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect())
+    let class = notes.awaits_class.then(|| {
+        format!("spec.storageClassName: the claim stays Pending: {}", missing_class(claim))
+    });
+    Ok(all
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, text)| text.to_owned())
+        .chain(class)
+        .collect())
 }

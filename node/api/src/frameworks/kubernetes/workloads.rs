@@ -33,6 +33,11 @@ pub fn template(object: &Value) -> &Value {
         .unwrap_or(object)
 }
 
+/// The `hostPath` volumes of a pod or a template.
+pub fn host_paths(pod: &Value) -> impl Iterator<Item = &Value> {
+    super::items(&pod["spec"]["volumes"]).filter_map(|volume| volume.get("hostPath"))
+}
+
 /// The name of an object's job.
 pub fn job_name(object: &Value) -> String {
     let name = Notes::of(object).job_name.unwrap_or_else(|| meta(object, "name").to_owned());
@@ -111,6 +116,10 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         }
     };
     let mut done = pod::translate(it, &template.require("spec")?)?;
+    let created = host_paths(template.value).filter(|path| path["type"] == "DirectoryOrCreate");
+    let created = created.filter_map(|path| path["path"].as_str());
+    let created = Vec::from_iter(created.map(gossip_core::container::normalize_path));
+    done.spec.groups.iter_mut().for_each(|group| group.sources_to_create.extend(created.clone()));
     done.spec.labels.extend(labels(template.value));
     done.spec.labels.insert(UID_LABEL.to_owned(), meta(object, "uid").to_owned());
     if let Some(revision) = stateful::revision_id(object) {

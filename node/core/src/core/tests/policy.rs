@@ -3,5 +3,6 @@
 mod affinity;
 mod constraints;
 mod dependencies;
+mod host_paths;
 mod quota;
 mod volumes;

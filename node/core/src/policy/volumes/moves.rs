@@ -12,6 +12,7 @@ use gossip_core::state::State;
 use gossip_core::volume::{CopyState, Creator, VolumeCopy};
 
 use super::copies::{self, Volume};
+use super::host_paths;
 use crate::cluster::Cluster;
 use crate::policy::{feasibility, job_status};
 use crate::view::View;
@@ -106,8 +107,10 @@ pub(crate) fn obstacle(
     {
         let (job, group) = (spec.reference(), spec.group(&slot.group)?);
         let is_running = view.allocations.of_slot(slot).next().is_some();
-        if spec.global || group.writes_host_paths() {
-            return Some(format!("{job} is global or writes to a path of its node"));
+        let leaves_paths =
+            host_paths::home(cluster, slot).map_or(group.writes_host_paths(), |home| home != *to);
+        if spec.global || leaves_paths {
+            return Some(format!("{job} is global or uses a path of its node"));
         }
         if is_running && spec.runs_once() {
             return Some(format!("{job} cannot be run again; wait until it has finished"));

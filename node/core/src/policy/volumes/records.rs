@@ -38,6 +38,8 @@ pub enum VolumeChange {
     Remove(u64),
     /// The same, but the data stays until these members have confirmed that they do not use it.
     Retire(u64, BTreeSet<NodeId>),
+    /// Lets an anonymous volume outlive its job.
+    Keep(u64),
     /// Undoes [`Self::Retire`].
     Reinstate(u64),
     /// The fingerprint of each directory that passed its check, or why it failed.
@@ -244,6 +246,7 @@ pub(crate) fn after_change(
         }
         VolumeChange::Remove(id) => retire(view, find(&mut all, id)?, BTreeSet::new())?,
         VolumeChange::Retire(id, unconfirmed) => retire(view, find(&mut all, id)?, unconfirmed)?,
+        VolumeChange::Keep(id) => find(&mut all, id)?.inherited = true,
         VolumeChange::Reinstate(id) => {
             let copy = find(&mut all, id)?;
             if std::mem::take(&mut copy.unconfirmed).is_empty() {

@@ -25,6 +25,7 @@ use super::{Allocations, AllocationsContext};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
+use crate::policy::volumes::host_paths;
 use crate::policy::{budgets, feasibility, network, placer, replacement, volumes};
 use crate::view::View;
 use crate::worker::allocation::{Allocation, Cause};
@@ -166,6 +167,9 @@ pub(crate) fn lingers(view: View<'_>, node: &NodeId, claim: &Claim) -> Option<&'
                 "node is draining: stays until its disruption budget allows it to move or the deadline passes"
             }
             true => "node is draining: moves in its turn or at the deadline",
+            false if host_paths::home(view.cluster, &claim.slot) == Some(*node) => {
+                "node is draining: mounts a path of this node, and stops at the deadline"
+            }
             false => {
                 "node is draining: stays until another node has capacity or the deadline passes"
             }

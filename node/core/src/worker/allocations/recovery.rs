@@ -10,7 +10,8 @@ use gossip_core::fact::{Claim, ClaimState, TaskEnd};
 use gossip_core::health::{Health, HealthState};
 use gossip_core::id::ContentHash;
 use gossip_core::moment::Moment;
-use gossip_core::spec::{JobSpec, STOP_GRACE_MS};
+use gossip_core::slot::ClaimRank;
+use gossip_core::spec::{JobKind, JobSpec, OnLoss, STOP_GRACE_MS};
 
 use super::lease_renewal::lease_left;
 use super::{Allocations, AllocationsContext, drain, health_checks, stop};
@@ -18,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::core::{Finds, Found};
 use crate::effect::{Effect, Now};
 use crate::outbox::Outbox;
-use crate::policy::replacement;
+use crate::policy::{replacement, volumes};
 use crate::worker::allocation::{self, Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
 
@@ -239,6 +240,28 @@ impl Allocations {
     }
 }
 
+/// Whether a replica from before this start is outranked by a later claim whose node has not been
+/// heard. A start forgets who was lost, so that node may be long dead.
+pub(super) fn doubts_successor(
+    cluster: &Cluster,
+    now: Moment,
+    it: &Allocation,
+    better: ClaimRank,
+) -> bool {
+    let (me, spec) = (cluster.me(), cluster.state().spec(&it.generation.spec));
+    !it.launched
+        && matches!(it.phase, Phase::Stranded | Phase::Waiting(_))
+        && better > it.claim.rank(me)
+        && better.node != me
+        && !cluster.contact().is_current(&better.node, now)
+        // Under other policies, and after a failover of its volume, it must not start either way.
+        && spec.is_some_and(|spec| spec.kind == JobKind::Service && spec.on_loss == OnLoss::Replace)
+        && volumes::mirrors::primary(cluster, &it.id.slot).is_none()
+        && !drain::is_to_leave(cluster, &me, &it.claim)
+}
+
 pub(super) fn is_startable(cluster: &Cluster, it: &Allocation) -> bool {
-    it.task.is_some() || cluster.state().spec(&it.generation.spec).is_some()
+    let awaits_successor =
+        it.probe.is_some_and(|(_, other, _)| other > it.claim.rank(cluster.me()));
+    !awaits_successor && (it.task.is_some() || cluster.state().spec(&it.generation.spec).is_some())
 }

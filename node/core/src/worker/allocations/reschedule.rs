@@ -19,6 +19,7 @@ use super::{Allocations, AllocationsContext};
 use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
+use crate::policy::volumes::host_paths;
 use crate::policy::{feasibility, job_status, volumes};
 use crate::worker::allocation::Allocation;
 use crate::worker::ledger::AllocationId;
@@ -90,7 +91,8 @@ fn may_run_elsewhere(cluster: &Cluster, it: &Allocation) -> bool {
     let (slot, generation) = (&it.id.slot, &it.generation);
     let group = cluster.state().spec(&generation.spec).and_then(|spec| spec.group(&slot.group));
     let has_left_files = it.has_run && group.is_some_and(GroupSpec::keeps_files);
-    if has_left_files || volumes::home(cluster, slot, generation) == Some(cluster.me()) {
+    let homes = [volumes::home(cluster, slot, generation), host_paths::home(cluster, slot)];
+    if has_left_files || homes.contains(&Some(cluster.me())) {
         return false;
     }
     let by = feasibility::givers(cluster, slot, generation);

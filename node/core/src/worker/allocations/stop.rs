@@ -15,7 +15,7 @@ use gossip_core::moment::Moment;
 use gossip_core::slot::{ClaimRank, SlotId};
 use gossip_core::spec::UID_LABEL;
 
-use super::{Allocations, AllocationsContext, drain, seniority};
+use super::{Allocations, AllocationsContext, drain, recovery, seniority};
 use crate::cluster::Cluster;
 use crate::effect::{Dice, Effect, Now};
 use crate::event::What;
@@ -165,7 +165,10 @@ impl Allocations {
         let is_planned = self.by_id.get(id).is_some_and(is_planned);
         let Some(it) = self.by_id.get_mut(id) else { return };
         // An earlier claim may be one whose end is not known here yet.
-        if better > it.claim.rank(me) && (better.node == me || !it.has_task()) {
+        if recovery::doubts_successor(cx.cluster, now.moment, it, better) {
+            // The probe keeps it from starting, until that node is heard or lost.
+            it.phase = Phase::Stranded;
+        } else if better > it.claim.rank(me) && (better.node == me || !it.has_task()) {
             // An older claim of this node, or nothing runs: there is nothing to keep up.
             return self.stop(cx, now, id, Cause::Superseded, out);
         }
@@ -174,7 +177,8 @@ impl Allocations {
         if asked {
             return;
         }
-        if it.probe.is_none() && !is_planned {
+        let is_doubled = it.has_task() || better < it.claim.rank(me);
+        if it.probe.is_none() && !is_planned && is_doubled {
             let (slot, lesser) = (id.slot.clone(), me);
             out.push(Effect::Tell(What::ClaimedTwice { slot, better: better.node, lesser }));
         }

@@ -43,7 +43,7 @@ export class Cluster {
   async reset(): Promise<void> {
     this.n1.stopProxies();
     const { items } = await this.n1.api<Page<JobDetail>>("/jobs?all=true");
-    if (items.length > 0) await this.n1.cli(["rm", ...items.map((job) => job.id)]);
+    if (items.length > 0) await this.n1.cli(["rm", "-v", ...items.map((job) => job.id)]);
   }
 
   async waitForMembers(): Promise<void> {

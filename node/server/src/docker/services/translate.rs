@@ -255,6 +255,18 @@ pub(super) async fn job(
             .iter()
             .map(|it| format!("{it} is not supported by Starling and has no effect")),
     );
+    // Swarm creates a source only with `CreateMountpoint`.
+    for group in &mut job.groups {
+        let created = group.mounts().filter_map(|mount| match mount {
+            gossip_core::container::MountSpec::Bind { source, options, .. }
+                if !options.must_exist =>
+            {
+                Some(source.clone())
+            }
+            _ => None,
+        });
+        group.sources_to_create = created.collect();
+    }
     job.update.anew = force;
     job.tasks_mut().for_each(|it| it.streams = streams);
     job.labels.insert(SPEC_LABEL.to_owned(), sent.to_string());

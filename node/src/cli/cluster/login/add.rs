@@ -1,10 +1,10 @@
 //! `context add`: checks SSH or HTTPS addresses, and saves them as a context.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use runtime::input;
 use starling_api::types::{Complaint, Status};
 
 use crate::cli::errors::Failed;
@@ -19,7 +19,7 @@ pub(super) const EXAMPLES: &str = "Examples:\n  \
     starling context add shop ssh://pi@192.0.2.1 ssh://pi@192.0.2.2\n  \
     starling context add ci https://192.0.2.50:7829 --ca ca.pem --token-file token";
 
-const FILE_BYTES_MAX: u64 = 96 << 10;
+const FILE_BYTES_MAX: usize = 96 << 10;
 
 #[derive(Args, Debug)]
 pub(crate) struct AddArgs {
@@ -39,17 +39,13 @@ pub(crate) struct AddArgs {
 }
 
 fn read(path: &Path) -> Result<String, Complaint> {
-    let read = || {
-        let source: Box<dyn Read> =
-            if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-        let mut source = source.take(FILE_BYTES_MAX);
-        let text = io::read_to_string(&mut source)?;
-        if source.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+    let text = if path == "-" {
+        input::read_text(io::stdin(), FILE_BYTES_MAX)
+    } else {
+        input::read_text_file(path, FILE_BYTES_MAX)
     };
-    read().map(|text| text.trim_start_matches('\u{feff}').to_owned()).map_err(|error: io::Error| {
-        Complaint::new("usage", format!("cannot read {}", path.display()))
-            .because(error)
-            .hint(format!("name a text file of less than {} KiB", FILE_BYTES_MAX >> 10))
+    text.map_err(|error| {
+        Complaint::new("usage", format!("cannot read {}", path.display())).because(error)
     })
 }
 

@@ -100,7 +100,7 @@ impl Progress {
         }
         if !staying.is_empty() {
             let tasks = names(&staying);
-            out.warn(&format!("warning: these tasks stay on {name} with their data: {tasks}; --move-volumes moves them"));
+            out.warn(&format!("warning: these tasks stay on {name} with their data: {tasks}; --move-volumes moves volumes, but not host paths"));
         }
         Ok(0)
     }

@@ -1,18 +1,16 @@
 //! `node rm`: the end of a membership.
 //!
-//! On a terminal it asks before it gives up volumes. Scripts are never asked, and get a warning.
-
-use std::io::{self, IsTerminal as _};
+//! The agent gives up volumes only if the request says so: after a question, or with `--force`.
 
 use clap::Args;
 use starling_api::member_types::{NodeDetail, RemovedNode};
 use starling_api::text::segment;
-use starling_api::types::{Complaint, Durable};
-use starling_api::volumes::{VolumeView, given_up_with};
+use starling_api::types::Durable;
+use starling_api::volumes::{VolumeView, given_up_with, unaccepted_loss};
 use starling_core::view::Listing;
 
 use crate::cli::errors::{Failed, NOT_REPLICATED};
-use crate::cli::output::{Format, Output};
+use crate::cli::output::{Format, Output, prompt};
 use crate::client::Client;
 
 pub(super) const EXAMPLES: &str = "Examples:\n  starling node rm h3\n  \
@@ -23,7 +21,7 @@ pub(super) const EXAMPLES: &str = "Examples:\n  starling node rm h3\n  \
 pub(crate) struct RmArgs {
     /// Name, id or id prefix
     node: String,
-    /// Remove the node even if it runs tasks, and do not ask before giving up its volumes
+    /// Remove the node even if it runs tasks, and give up its volumes without asking
     #[arg(short, long)]
     force: bool,
     /// Keep the hosts and operators that the node invited
@@ -41,10 +39,9 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
         (false, true) => "&grants=drop",
         (false, false) => "",
     };
-    if !args.force && io::stdin().is_terminal() && io::stderr().is_terminal() {
-        confirm(&args.node, client).await?;
-    }
-    let path = format!("/v1/nodes/{}?force={}{grants}", segment(&args.node), args.force);
+    let accept_loss = !args.force && accepts_loss(&args.node, client).await?;
+    let (node, force) = (segment(&args.node), args.force);
+    let path = format!("/v1/nodes/{node}?force={force}&accept_loss={accept_loss}{grants}");
     let answer = client.delete(&path).await?;
     let removed: RemovedNode = answer.parse()?;
     match out.format {
@@ -73,28 +70,26 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
     Ok(0)
 }
 
-async fn confirm(node: &str, client: &mut Client) -> Result<(), Failed> {
-    let NodeDetail { view, .. } =
-        client.wait_for(&format!("/v1/nodes/{}", segment(node))).await?.parse()?;
+/// Whether the user agreed to give up volumes. Fails if there are some and the user did not.
+async fn accepts_loss(node: &str, client: &mut Client) -> Result<bool, Failed> {
     let all: Listing<VolumeView> = match client.get("/v1/volumes").await {
         // The first release has no such route.
-        Err(failed) if failed.code() == Some("no_such_route") => return Ok(()),
+        Err(failed) if failed.code() == Some("no_such_route") => return Ok(false),
         answer => answer?.parse()?,
     };
+    if all.items.is_empty() {
+        return Ok(false);
+    }
+    let NodeDetail { view, .. } =
+        client.wait_for(&format!("/v1/nodes/{}", segment(node))).await?.parse()?;
     let volumes = given_up_with(view.id, &all.items);
     if volumes.is_empty() || view.me {
-        return Ok(());
+        return Ok(false);
     }
-    let (name, volumes) = (view.name, volumes.join("\n  "));
+    let (name, list) = (view.name, volumes.join("\n  "));
     let question = format!(
         "Removing {name} gives up these volumes, and their tasks start without the data:\n  \
-         {volumes}\nRemove {name}?"
+         {list}\nRemove {name}?"
     );
-    if super::is_confirmed(&question)? {
-        return Ok(());
-    }
-    let hint = format!(
-        "`starling node drain {name} --move-volumes` moves them; if it is dead, `starling node replace {name}` restores them"
-    );
-    Err(Complaint::new("cancelled", format!("{name} was not removed")).hint(hint).into())
+    prompt::confirm(&question, unaccepted_loss(&name, volumes)).map(|()| true)
 }

@@ -1,7 +1,5 @@
 //! `node replace`: shows what a dead node's replacement loses, and then carries it out.
 
-use std::io::{self, IsTerminal as _};
-
 use clap::Args;
 use starling_agent::host::clock::wall_now;
 use starling_api::text::segment;
@@ -11,7 +9,7 @@ use starling_api::volumes::backups::{ReplaceReport, ReplaceRequest};
 
 use crate::cli::cluster::backups::{RepositoryArgs, follow, show};
 use crate::cli::errors::Failed;
-use crate::cli::output::{Format, Output};
+use crate::cli::output::{Format, Output, prompt};
 use crate::client::Client;
 
 pub(super) const EXAMPLES: &str = "The old node is removed for good. If the command is interrupted, run it again.\n\n\
@@ -29,6 +27,9 @@ pub(crate) struct ReplaceArgs {
     /// Do not ask, even if some data has no backup
     #[arg(short, long)]
     yes: bool,
+    /// Do not ask, but refuse if some data has no backup
+    #[arg(long)]
+    if_backed_up: bool,
     #[command(flatten)]
     source: RepositoryArgs,
 }
@@ -48,12 +49,10 @@ pub(super) async fn run(args: ReplaceArgs, client: &mut Client, out: Output) -> 
         return show(&plan, &plan.new, "", out).map(|()| 0);
     }
     describe(&plan).iter().for_each(|line| out.warn(line));
-    if !args.yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-        if !super::is_confirmed(&format!("Replace {}?", plan.old))? {
-            return Err(
-                Complaint::new("cancelled", format!("{} was not replaced", plan.old)).into()
-            );
-        }
+    if !args.yes && !args.if_backed_up {
+        let refusal = Complaint::new("cancelled", format!("{} was not replaced", plan.old))
+            .hint("--yes accepts these losses; --if-backed-up only the changes since the backups");
+        prompt::confirm(&format!("Replace {}?", plan.old), refusal)?;
         request.accept_loss = true;
     }
     (request.dry_run, request.new) = (false, request.new.or(Some(plan.new)));

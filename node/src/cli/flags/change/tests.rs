@@ -23,7 +23,7 @@ fn change(spec: &JobSpec, words: &str) -> Result<JobSpec, Complaint> {
     let outside = Outside {
         made_up: "",
         variable: &|_| None,
-        file: &|_| Err(std::io::ErrorKind::NotFound.into()),
+        file: &|_, _| Err(std::io::ErrorKind::NotFound.into()),
     };
     let mut spec = spec.clone();
     JobChange::from(words.change).change(&mut spec, &outside).map(|()| spec)

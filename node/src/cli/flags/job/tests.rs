@@ -32,7 +32,7 @@ fn read(words: &str) -> Result<JobSpec, Complaint> {
         &Outside {
             made_up: "abc23",
             variable: &|name| (name == "HOME").then(|| "/root".to_owned()),
-            file: &|path| match path.to_str() {
+            file: &|path, _| match path.to_str() {
                 Some("vars") => Ok(b"# of the file\nA=file\nB=file\nHOME\nUNSET".to_vec()),
                 _ => Err(io::ErrorKind::NotFound.into()),
             },

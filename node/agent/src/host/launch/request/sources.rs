@@ -1,7 +1,9 @@
 //! Prepares the sources of bind mounts on this host.
 //!
-//! Must never create a directory where the job would not be allowed to write.
+//! Must never create a directory where the job would not be allowed to write, or where it would
+//! stand in for the data of another node.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -11,19 +13,122 @@ use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, fchmod, mkdirat, openat2, statx,
 };
 use rustix::io::Errno;
+use starling_core::Core;
+use starling_core::effect::Launch;
 
 use super::here::{Flaw, Here, authorize};
+use crate::host::paths::{Location, is_provided};
 
 const FIELD: &str = "container.mounts";
 
-/// Creates missing source directories, as `docker run -v` does.
-pub(crate) async fn create_sources(task: &TaskSpec, here: &Here) -> Result<(), Flaw> {
+/// On which launches a node creates a missing source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Creation {
+    Always,
+    /// Only if the replica has not run on another node, which would have its data.
+    UnlessMoved,
+    Never,
+}
+
+impl Creation {
+    fn of(core: &Core, launch: &Launch, source: &str) -> Self {
+        let (state, slot, me) = (core.state(), &launch.id.slot, core.me());
+        let Some(spec) = state.spec(&launch.generation.spec) else { return Self::Never };
+        let Some(group) = spec.group(&slot.group) else { return Self::Never };
+        if spec.global || group.path_pin() == Some(me) || group.sources_to_create.contains(source) {
+            return Self::Always;
+        }
+        let is_meant = match group.source_node {
+            Some(node) => node == me,
+            // A pod's job may be older than the record of its `DirectoryOrCreate`.
+            None if !spec.needs_source_node(group) || group.pod().is_some() => true,
+            None => {
+                let last = state.last_run(slot).map(|(node, _)| node);
+                [last, core.first_node(slot)].contains(&Some(me))
+            }
+        };
+        if is_meant { Self::UnlessMoved } else { Self::Never }
+    }
+}
+
+/// The bind sources of a launch that need special care on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Sources {
+    /// This node creates these if they are missing.
+    creatable: BTreeSet<String>,
+    /// Another node has the job's data at these.
+    left_behind: BTreeSet<String>,
+}
+
+impl Sources {
+    pub(crate) fn of(core: &Core, launch: &Launch, has_moved: bool) -> Self {
+        let spec = core.state().spec(&launch.generation.spec);
+        let group = spec.and_then(|spec| spec.group(&launch.id.slot.group));
+        // A new pin is the user's choice, as with `--move-home` or `node replace`.
+        let is_pinned = group.is_some_and(|group| group.pinned_node().is_some());
+        // Each pod of a StatefulSet may have its own directory.
+        let is_foreign = group.filter(|group| group.pod().is_none()).is_some_and(|group| {
+            let other = group.source_node.filter(|node| *node != core.me());
+            let card = other.and_then(|node| Some((node, core.state().node(&node)?)));
+            card.is_some_and(|(node, card)| {
+                !core.state().is_out(&node) && group.may_be_on(&node, card)
+            })
+        });
+        let is_elsewhere = |source: &String| {
+            let was_empty = group.is_some_and(|group| group.sources_without_data.contains(source));
+            (has_moved || (is_foreign && !was_empty)) && !is_pinned
+        };
+        let mut all = Self::default();
+        for mount in launch.task.mounts() {
+            let MountSpec::Bind { source, .. } = mount else { continue };
+            let set = match Creation::of(core, launch, source) {
+                Creation::Always => &mut all.creatable,
+                Creation::UnlessMoved if !has_moved => &mut all.creatable,
+                _ if is_elsewhere(source) && !is_provided(source) => &mut all.left_behind,
+                _ => continue,
+            };
+            set.insert(source.clone());
+        }
+        all
+    }
+}
+
+/// It may be the mount point of a share that this node has not mounted.
+pub(crate) async fn is_empty_and_local(source: &str) -> bool {
+    let path = std::path::PathBuf::from(source);
+    let check = move || {
+        path.is_dir() && Location::of(&path).is_ok_and(|found| !found.is_shared && !found.has_data)
+    };
+    tokio::task::spawn_blocking(check).await.unwrap_or(false)
+}
+
+/// Creates missing source directories, as `docker run -v` does. Fails for one that would stand in
+/// for another node's data, so that a node which has that can take the task.
+pub(crate) async fn create_sources(
+    task: &TaskSpec,
+    Sources { creatable, left_behind }: &Sources,
+    here: &Here,
+) -> Result<(), Flaw> {
     for mount in task.run.container().into_iter().flat_map(|it| &it.mounts) {
         let MountSpec::Bind { source, options, .. } = mount else { continue };
+        if left_behind.contains(source) && is_empty_and_local(source).await {
+            let why = format!("{source} is empty here, and another node may have the job's data");
+            let hint =
+                "copy its files, or mount its share; to start without them, create any file in it";
+            return Err(Flaw { is_hosts: true, ..Flaw::new(FIELD, why).hint(hint) });
+        }
         if options.must_exist || tokio::fs::try_exists(source).await.unwrap_or(true) {
             continue;
         }
         let failed = |error| Flaw::path(FIELD, source, &error);
+        if !creatable.contains(source) {
+            let hint =
+                "only the node where the job was submitted creates it; copy or create it here";
+            return Err(Flaw {
+                is_hosts: true,
+                ..failed(io::ErrorKind::NotFound.into()).hint(hint)
+            });
+        }
         let resolved = crate::host::grants::resolve(source.as_ref());
         // `None` passes only with a grant, which for a missing path comes from its parent's owner.
         authorize((FIELD, source), &resolved, None, here)

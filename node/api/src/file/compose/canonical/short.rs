@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::scalars::{boolean, text};
-use super::{IN_HOME, LOCAL, default, mapping};
+use super::{IN_HOME, LOCAL, UNKNOWN_OPTIONS, default, mapping};
 use crate::file::compose::{entries, items};
 
 /// How many ports one service may publish, with ranges expanded.
@@ -217,6 +217,7 @@ fn short_volume(text: &str) -> Result<Value, String> {
     };
     let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
     let mut mount = json!({ "type": kind, "source": source, "target": target, kind: {} });
+    let mut unknown = Vec::new();
     for option in options.split(',') {
         match option {
             "ro" | "rw" => mount["read_only"] = (option == "ro").into(),
@@ -227,8 +228,11 @@ fn short_volume(text: &str) -> Result<Value, String> {
             }
             // These tune file sharing on macOS.
             "" | "cached" | "delegated" | "consistent" => {}
-            _ => return Err(format!("unknown mount option {option:?}")),
+            _ => unknown.push(option),
         }
+    }
+    if !unknown.is_empty() {
+        mount[UNKNOWN_OPTIONS] = unknown.into();
     }
     Ok(mount)
 }

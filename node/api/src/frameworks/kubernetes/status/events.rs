@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::child;
-use crate::frameworks::kubernetes::{items, meta, uid_of};
+use crate::frameworks::kubernetes::notes::Notes;
+use crate::frameworks::kubernetes::{items, meta, storage, uid_of};
 
 /// An object has one Event for each reason and container. Its name ends in a hash of those.
 pub fn event(about: &Value, reason: &str, container: &Value, message: &str) -> Value {
@@ -34,6 +35,13 @@ pub fn event(about: &Value, reason: &str, container: &Value, message: &str) -> V
         "firstTimestamp": first,
         "lastTimestamp": times.iter().find_map(|path| container.pointer(path)).unwrap_or(first),
     })
+}
+
+/// `claim` is the stored form.
+pub(super) fn of_claim(claim: &Value) -> Option<Value> {
+    let failure =
+        || event(claim, "ProvisioningFailed", &Value::Null, &storage::missing_class(claim));
+    Notes::of(claim).awaits_class.then(failure)
 }
 
 pub(super) fn of(object: &Value) -> Vec<Value> {

@@ -199,6 +199,20 @@ fn a_replacement_restarts_after_a_power_cut_while_the_original_is_still_unreacha
     assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(0, id)]);
 }
 
+#[test]
+fn an_original_restarts_after_a_power_cut_if_the_node_of_its_replacement_is_dead() {
+    let mut cluster = replaced(None);
+    let id = allocation_on(&cluster, 1);
+    cluster.tasks.clear();
+    cluster.dead = vec![0];
+    let end = TaskEnd::Lost { reason: "the host rebooted".to_owned() };
+    cluster.add(1, 150, 2, cluster.past(), &[(id.clone(), (0, Found::Ended(end)))].into());
+    cluster.run(4000);
+    assert_eq!(cluster.places(), [], "the other node may only be slow to connect");
+    cluster.run(3000);
+    assert_eq!(Vec::from_iter(cluster.tasks.into_keys()), [(1, id)]);
+}
+
 /// Cuts a node's power and boots it again, while no message passes between the two nodes.
 fn reboot_isolated(cluster: &mut Cluster, at: usize, cpu: u64) {
     let id = allocation_on(cluster, at);

@@ -1,0 +1,54 @@
+//! Which host paths tie a job to a node.
+//!
+//! A path means other data on each node. Unless the job is global or selects its nodes, it runs only
+//! where its paths were meant.
+
+use super::{CONTAINER_LABEL, GroupSpec, JobSpec};
+use crate::id::NodeId;
+use crate::job::container::{MountSpec, TIME_ZONE_FILES};
+
+impl GroupSpec {
+    /// The sources of its bind mounts, without those that every node has.
+    pub fn host_paths(&self) -> impl Iterator<Item = &str> {
+        let sources = self.mounts().filter_map(|mount| match mount {
+            MountSpec::Bind { source, .. } if !mount.is_on_every_node() => Some(source.as_str()),
+            _ => None,
+        });
+        // The time zone is often mounted without `:ro`.
+        sources.filter(|source| !TIME_ZONE_FILES.contains(source))
+    }
+
+    pub fn has_host_paths(&self) -> bool {
+        self.host_paths().next().is_some()
+    }
+
+    /// Whether it has constraints or a required node affinity.
+    pub fn selects_nodes(&self) -> bool {
+        !self.constraints.is_empty() || self.pod().is_some_and(|pod| !pod.affinity.nodes.is_empty())
+    }
+
+    /// The node that its host paths pin it to. A global job has no source node.
+    pub fn path_pin(&self) -> Option<NodeId> {
+        self.source_node.filter(|_| !self.selects_nodes() && self.has_host_paths())
+    }
+}
+
+impl JobSpec {
+    /// Whether the group's host paths decide where it runs.
+    pub fn is_tied_by_paths(&self, group: &GroupSpec) -> bool {
+        !self.global && !group.selects_nodes() && group.has_host_paths()
+    }
+
+    /// Whether a project, a Docker container or a framework pinned the group to its own node.
+    pub fn is_pinned_by_owner(&self, group: &GroupSpec) -> bool {
+        group.named_node().is_some()
+            && (self.project().is_some()
+                || self.labels.contains_key(CONTAINER_LABEL)
+                || group.tasks.iter().any(|task| task.framework.is_some()))
+    }
+
+    /// Whether the group is to have a source node.
+    pub fn needs_source_node(&self, group: &GroupSpec) -> bool {
+        !self.global && group.has_host_paths() && !self.is_pinned_by_owner(group)
+    }
+}
