@@ -248,6 +248,19 @@ impl Call {
             .is_some_and(|agent| agent.as_bytes().starts_with(client.as_bytes()))
     }
 
+    fn is_from_compose(&self) -> bool {
+        self.is_from("compose/") || self.is_from("docker-compose/")
+    }
+
+    /// Precedes the deletion of a volume with these labels, or of the volumes of such a container.
+    async fn check_deletion(&self, labels: &Value) -> Result<(), Refusal> {
+        if self.is_from_compose() {
+            let project = text(&labels[gossip_core::spec::PROJECT_LABEL]);
+            self.service.check_compose_deletion(&self.principal, project).await?;
+        }
+        Ok(())
+    }
+
     fn namespace(&self) -> &str {
         self.principal.default_namespace()
     }
@@ -301,7 +314,7 @@ async fn handle(
         body: Bytes::new(),
     };
     // Docker Compose acts on all that it finds under its project's name.
-    let is_compose = call.is_from("compose/") || call.is_from("docker-compose/");
+    let is_compose = call.is_from_compose();
     if let Some(project) = call.value("filters").filter(|_| is_compose).and_then(Filters::project) {
         call.service.check_compose_client(&call.principal, &project).await?;
         call.principal = call.principal.in_default_namespace();

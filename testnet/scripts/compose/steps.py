@@ -135,11 +135,13 @@ class Project:
     def compose(self, *args: Arg, check: bool = True, stdin: str = "") -> Result:
         return self.cli("compose", *args, check=check, stdin=stdin)
 
-    def through(self, client: str, *args: Arg, check: bool = True) -> Result:
+    def through(
+        self, client: str, *args: Arg, check: bool = True, socket: Path = DOCKER_SOCKET
+    ) -> Result:
         """Run a Compose command with one of `CLIENTS`."""
         if client == "starling":
             return self.compose(*args, check=check)
-        env = {"DOCKER_HOST": f"unix://{DOCKER_SOCKET}", "HOME": self.client.env["HOME"]}
+        env = {"DOCKER_HOST": f"unix://{socket}", "HOME": self.client.env["HOME"]}
         start: list[Arg] = [*self.client.prefix, "env", "-C", self.directory]
         return run(*start, install_tools().compose, *args, check=check, env=env)
 
@@ -232,7 +234,7 @@ def _operator(cluster: Cluster) -> Agent:
 
 
 def _install() -> None:
-    apt_install("busybox-static", "buildah", "curl", "runc", *REGISTRY_PACKAGES)
+    apt_install("busybox-static", "buildah", "curl", "runc", "socat", *REGISTRY_PACKAGES)
     install_tools()
     archives()
     shop_images()

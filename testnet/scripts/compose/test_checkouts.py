@@ -1,9 +1,13 @@
 """A name that comes only from a directory does not identify a project."""
 
 import json
+import os
+import signal
+import subprocess
 
-from ..common import run
-from .steps import Project, new_project, remote_project, service
+from ..cluster import DOCKER_SOCKET
+from ..common import run, wait_until
+from .steps import Project, eventually, new_project, remote_project, service
 
 
 def application(project, word):
@@ -17,6 +21,10 @@ def clone(project, remote):
     for command in (["init", "-q"], ["remote", "add", "origin", remote]):
         run(*project.client.prefix, "git", "-C", project.directory, *command)
     return project
+
+
+def users(host, volume):
+    return [item["used_by"] for item in host.items("volume", "ls") if item["name"] == volume]
 
 
 def test_an_unrelated_directory_is_refused(cluster):
@@ -46,6 +54,40 @@ def test_an_unrelated_directory_is_refused(cluster):
         assert named.stdout == "pages\n"
     assert wiki.start_times("db") == started
     assert wiki.sh("db", "echo $APP; cat /db/book").split() == ["wiki", "pages"]
+
+
+def test_remote_docker_compose_deletes_volumes_only_through_the_home(cluster):
+    n1, n2, _ = cluster.hosts
+    wiki = application(new_project(cluster, "wiki/site"), "wiki")
+    wiki.up()
+    wiki.sh("db", "echo pages >/db/book")
+
+    def delete(project, host):
+        socket = host.path(DOCKER_SOCKET)
+        return project.through("docker", "down", "-v", check=False, socket=socket).returncode
+
+    trial = application(remote_project(cluster, "trial/site"), "trial")
+    assert delete(trial, n2) != 0
+    wiki.compose("down")
+    eventually("the volume on n2", lambda: users(n2, "site_db"), [[]])
+    assert delete(trial, n2) != 0
+
+    # As over SSH, the agent's peer is a relay in some other directory.
+    relayed = application(new_project(cluster, "trial/site", n2), "trial")
+    socket = n2.disk / "relay.sock"
+    relay = ["socat", f"UNIX-LISTEN:{socket},fork", f"UNIX-CONNECT:{DOCKER_SOCKET}"]
+    with subprocess.Popen([*n2.prefix, *relay], start_new_session=True) as process:
+        try:
+            wait_until("the relay", n2.path(socket).exists)
+            relayed.through("docker", "ls", socket=socket)
+            assert relayed.through("docker", "down", "-v", check=False, socket=socket).returncode
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+    wiki.up()
+    assert wiki.sh("db", "cat /db/book") == "pages"
+    assert delete(trial, n1) == 0
+    assert users(n1, "site_db") == []
 
 
 def test_other_checkouts_of_a_project_are_accepted(cluster):

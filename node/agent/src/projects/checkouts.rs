@@ -1,23 +1,29 @@
 //! Keeps a directory that only has a project's name away from that project.
 //!
 //! `starling compose` recognises its own checkout, because the evidence is on its machine. For Docker
-//! Compose the agent does, when it lists the project's parts and when it creates a container.
+//! Compose the agent does, when it lists the project's parts and when it creates a container. If it
+//! cannot see that client's directory, only the home node deletes such a project's volumes.
 
 use std::path::{Path, PathBuf};
 
 use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{Options, Project, project_name};
+use starling_api::types::Complaint;
 
 use super::Projects;
 use super::inventory::ProjectName;
 use crate::access::Principal;
-use crate::error::{Gone, ServiceError};
+use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::checkout::{Invocation, describe, recognises};
 use crate::store::Reader;
 
 impl ProjectName {
     pub(super) fn checkouts(&self, reader: Reader<'_>) -> Vec<Checkout> {
         reader.project(&self.namespace, &self.name).known_checkouts()
+    }
+
+    fn is_named_after(&self, directory: &Path) -> bool {
+        project_name(&directory.file_name().unwrap_or_default().to_string_lossy()) == self.name
     }
 }
 
@@ -36,9 +42,14 @@ pub(super) fn for_docker(error: ServiceError) -> ServiceError {
     ServiceError::new(kind, complaint)
 }
 
-async fn options_of(principal: &Principal) -> Option<Options> {
+async fn invocation_of(principal: &Principal) -> Option<Invocation> {
     let pid = principal.process?;
-    tokio::task::spawn_blocking(move || Invocation::of_process(pid)?.options()).await.ok()?
+    tokio::task::spawn_blocking(move || Invocation::of_process(pid)).await.ok()?
+}
+
+async fn options_of(principal: &Principal) -> Option<Options> {
+    let invocation = invocation_of(principal).await?;
+    tokio::task::spawn_blocking(move || invocation.options()).await.ok()?
 }
 
 impl Projects {
@@ -82,6 +93,33 @@ impl Projects {
         self.check_origin(&project, Some(&origin)).await.map_err(for_docker)
     }
 
+    /// A remote Docker Compose may be in any directory. Under Docker it would reach only this host's data.
+    pub(crate) async fn check_compose_deletion(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<(), ServiceError> {
+        let Ok(project) = ProjectName::parse(principal, name) else { return Ok(()) };
+        let is_ambiguous = move |reader: Reader<'_>| {
+            let all = project.checkouts(reader);
+            let mut paths =
+                all.iter().flat_map(|known| known.link.iter().chain([&known.directory]));
+            paths.any(|directory| project.is_named_after(directory))
+                && project.home(reader).is_none_or(|home| home.node != reader.core.me())
+        };
+        if !self.agent.store.read(is_ambiguous).await? || invocation_of(principal).await.is_some() {
+            return Ok(());
+        }
+        let complaint =
+            Complaint::new("other_checkout", format!("the volumes of {name} were not deleted"))
+                .because("this node is not that project's home, and cannot see your directory")
+                .hint(format!(
+                    "if it is your project, connect to the node that `starling compose ls` shows, or run `starling compose -p {name} down -v`"
+                ));
+        // Docker Compose takes a conflict for a volume in use, and exits with 0.
+        Err(for_docker(ServiceError::new(ErrorKind::Forbidden, complaint)))
+    }
+
     /// The origin of a request of Docker Compose, which does not say how it has chosen the name.
     pub(super) async fn docker_origin(
         &self,
@@ -89,8 +127,7 @@ impl Projects {
         project: &ProjectName,
         (directory, files): (PathBuf, Vec<PathBuf>),
     ) -> Result<Origin, Gone> {
-        let (me, folder) = (self.agent.facts.node, directory.file_name().unwrap_or_default());
-        let is_named = project_name(&folder.to_string_lossy()) != project.name;
+        let (me, is_named) = (self.agent.facts.node, !project.is_named_after(&directory));
         if principal.host_user.is_none() {
             // Its files cannot be read. On the home node the name means what it does under Docker.
             let key = project.clone();

@@ -115,24 +115,25 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
     }))
 }
 
+fn is_created_here(call: &Call, container: &Container) -> bool {
+    container.record.as_ref().is_some_and(|record| record.node == call.service.node().to_string())
+}
+
 pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     let options = RemoveOptions { force: call.flag("force"), volumes: call.flag("v") };
+    if options.volumes && !is_created_here(call, it) {
+        call.check_deletion(&it.labels()).await?;
+    }
     call.service.remove_container(&call.principal, it, options).await?;
     no_content()
 }
 
 /// Removes only containers that were created through this node's API.
 pub(super) async fn prune(call: &Call) -> Reply {
-    let node = call.service.node().to_string();
-    let is_own =
-        |container: &Container| container.record.as_ref().is_some_and(|record| record.node == node);
     let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
-    for it in call
-        .containers()
-        .await?
-        .iter()
-        .filter(|it| is_own(it) && !it.is_active() && filters.has_labels(&it.labels()))
-    {
+    for it in call.containers().await?.iter().filter(|it| {
+        is_created_here(call, it) && !it.is_active() && filters.has_labels(&it.labels())
+    }) {
         match delete(call, it).await {
             // It was removed or started meanwhile.
             Err(Refusal(StatusCode::NOT_FOUND | StatusCode::CONFLICT, _)) => {}

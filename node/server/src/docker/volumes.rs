@@ -190,6 +190,7 @@ async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
     if volume["UsageData"]["RefCount"] != 0 {
         return Err(Refusal::conflict(format!("remove {name}: volume is in use")));
     }
+    call.check_deletion(&volume["Labels"]).await?;
     match volume["Status"]["Volume"].as_str() {
         Some(stored) => {
             _ = call

@@ -36,14 +36,21 @@ fn default_files(start: &Path) -> Vec<PathBuf> {
 }
 
 impl Invocation {
-    /// `None` if this process of Docker Compose cannot be read.
+    /// `None` if the process cannot be read, or only relays for Docker Compose, as over SSH.
     pub(crate) fn of_process(pid: u32) -> Option<Self> {
         let process = PathBuf::from(format!("/proc/{pid}"));
         let list = |name: &str| -> io::Result<Vec<String>> {
             let bytes = input::read_file(&process.join(name), PROCESS_BYTES_MAX)?;
             Ok(String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect())
         };
-        let mut arguments = Arguments::parse(&list("cmdline").ok()?)?;
+        let words = list("cmdline").ok()?;
+        // Version 1 is a script, and a link may give the program any name.
+        let mut programs =
+            words.iter().take(2).map(PathBuf::from).chain(process.join("exe").read_link());
+        programs.find(|program| {
+            program.file_name().is_some_and(|name| name.to_string_lossy().contains("compose"))
+        })?;
+        let mut arguments = Arguments::parse(&words)?;
         let pairs = list("environ").ok()?;
         let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
         let variables: Variables =

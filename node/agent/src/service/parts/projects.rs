@@ -166,6 +166,16 @@ impl Service {
         self.parts.projects.check_compose_client(principal, project).await
     }
 
+    /// Fails for a remote Docker Compose that may mean another project with this name.
+    pub async fn check_compose_deletion(
+        &self,
+        principal: &Principal,
+        project: &str,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "check_compose_deletion")?;
+        self.parts.projects.check_compose_deletion(principal, project).await
+    }
+
     pub async fn place_container(
         &self,
         principal: &Principal,
