@@ -215,7 +215,7 @@ def test_prune_spares_other_nodes(cluster: Cluster) -> None:
     volumes = partial(second.column, "Name", "volume", "ls")
     eventually("both on another peer", lambda: containers() + volumes(), ["idle", "spare"])
     for client, left in ((second, ["idle", "spare"]), (first, [])):
-        client.cli("container", "prune", "-f")
+        client.cli("system", "prune", "-f")
         client.cli("volume", "prune", "-af")
         eventually("what is left", lambda: containers() + volumes(), left)
 

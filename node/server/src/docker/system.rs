@@ -18,6 +18,8 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &[&str]) -> Option
         ("GET", ["version"]) => ok(version()),
         ("GET", ["info"]) => info(call).await,
         ("GET", ["system", "df"]) => disk_usage(call).await,
+        // `docker system prune` ends with this. A build's cache belongs to its builder.
+        ("POST", ["build", "prune"]) => ok(json!({ "CachesDeleted": [], "SpaceReclaimed": 0 })),
         ("GET", ["swarm"]) => swarm(call).await,
         ("POST", ["swarm", "init"]) => initialize(call),
         // Clients expect this status from a node that cannot leave or join.
