@@ -15,6 +15,11 @@ pub fn segment(reference: &str) -> String {
     if encoded.bytes().all(|byte| byte == b'.') { encoded.replace('.', "%2E") } else { encoded }
 }
 
+/// A path or other free text as one argument of a command that a message suggests.
+pub fn argument(text: &str) -> std::borrow::Cow<'_, str> {
+    shell_words::quote(text)
+}
+
 /// The text with `\n` for every line end, whichever system saved it.
 pub fn unix_line_ends(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")

@@ -81,7 +81,8 @@ def test_written_host_path_is_saved_or_fails_the_backup(cluster, repository):
     assert str(around) in failure
     expect_warning(cluster, shown=True)
 
-    n1.cli("backup", "configure", f"--exclude={around}")
+    assert str(around) not in n1.cli("backup", "configure", f"--exclude={around}").stderr
+    assert f"{data}/rows" in n1.cli("backup", "configure", f"--exclude={data}/rows").stderr
     assert back_up(n1)["directories"] == [str(data)]
     (n1.path(data) / "rows").unlink()
     n1.cli("backup", "restore", "--path", data / "rows")

@@ -15,6 +15,7 @@ use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::image_types::ImageList;
+use starling_api::text::argument;
 use starling_api::volumes::{CopyRole, VolumeView};
 
 use starling_core::view::{Ended, JobState};
@@ -221,10 +222,10 @@ fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest, excluded: &[String])
     }
 }
 
-/// Data that a job writes and that no backup can save is a failure, unless the user has excluded it.
-fn add_gaps(manifest: &mut Manifest, excluded: &[String]) {
+/// Data that no backup can save: a description, the name that excludes it, and whether a job writes it.
+fn gaps(jobs: &[Job]) -> BTreeSet<(String, String, bool)> {
     let mut gaps = BTreeSet::new();
-    for Job { spec, is_over, .. } in &manifest.jobs {
+    for Job { spec, is_over, .. } in jobs {
         let name = spec.reference();
         for mount in spec.groups.iter().flat_map(GroupSpec::mounts) {
             if let MountSpec::Share { share, read_only, .. } = mount {
@@ -235,13 +236,20 @@ fn add_gaps(manifest: &mut Manifest, excluded: &[String]) {
         if has_unrecorded_volumes(spec) {
             gaps.insert((format!("the anonymous volumes of {name}"), name.clone(), !is_over));
         }
+    }
+    gaps
+}
+
+/// A gap that a job writes is a failure, unless the user has excluded it.
+fn add_gaps(manifest: &mut Manifest, excluded: &[String]) {
+    for Job { spec, .. } in &manifest.jobs {
         let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
         for task in tasks.filter(|task| task.run.image().is_none()) {
             let what = task.run.container().map_or("program and files", |_| "root file system");
-            manifest.omitted.insert(format!("the {what} of {name} on its host"));
+            manifest.omitted.insert(format!("the {what} of {} on its host", spec.reference()));
         }
     }
-    for (what, name, is_written) in gaps {
+    for (what, name, is_written) in gaps(&manifest.jobs) {
         if is_written && !is_excluded(excluded, &name) {
             manifest.failures.push(format!("{what} cannot be saved; {}", exclusion_hint(&name)));
         } else {
@@ -254,8 +262,17 @@ fn is_excluded(excluded: &[String], name: &str) -> bool {
     excluded.iter().any(|other| Path::new(name) == Path::new(other))
 }
 
+/// The exclusions that would leave nothing out of a backup now.
+pub(super) fn unmatched(reader: Reader<'_>, mut excluded: Vec<String>) -> Vec<String> {
+    let (Manifest { items, jobs, .. }, _) = take(reader, &excluded);
+    let gaps = gaps(&jobs).into_iter().map(|(_, name, _)| name);
+    let names = Vec::from_iter(items.iter().map(|item| item.source.name()).chain(gaps));
+    excluded.retain(|name| !is_excluded(&names, name));
+    excluded
+}
+
 pub(super) fn exclusion_hint(name: &str) -> String {
-    format!("`starling backup configure --exclude {name}` accepts that")
+    format!("`starling backup configure --exclude {}` accepts that", argument(name))
 }
 
 /// Adds the images that have a name or a job. `stored` has the snapshots of earlier backups.

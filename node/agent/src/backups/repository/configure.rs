@@ -3,6 +3,7 @@
 //! Invariant: no setting returns to its default unasked, because the retention decides what is deleted.
 
 use gossip_core::schedule::Schedule;
+use starling_api::text::few;
 use starling_api::types::{Accepted, Complaint};
 use starling_api::volumes::backups::{
     BackupSettings, ConfigureBackups, RepositoryChange, Retention,
@@ -14,7 +15,7 @@ use super::health::Health;
 use crate::access::Principal;
 use crate::backups::operation::{Call, Progress};
 use crate::backups::restic::{Restic, Site};
-use crate::backups::{Backups, Configured, cause, failed, refuse_in_drill};
+use crate::backups::{Backups, Configured, cause, failed, inventory, refuse_in_drill};
 use crate::error::ServiceError;
 use crate::host::grants::resolve;
 use crate::store::Commit;
@@ -55,6 +56,7 @@ impl Backups {
             (None, Some(old)) => old.site(),
             (None, None) => return Err(invalid("no repository is configured or given".to_owned())),
         };
+        let has_exclusions = request.exclude.is_some();
         let mut settings = request.over(old.map(|old| old.settings), site.repository.clone());
         check(&settings)?;
         if is_named {
@@ -62,6 +64,9 @@ impl Backups {
             Restic::new(&self.agent, &site).await?.initialize().await?;
             settings.repository = site.repository.clone();
             commit.notices = self.repository_notices(&site).await?;
+        }
+        if has_exclusions {
+            commit.notices.extend(self.exclusion_notice(settings.exclude.clone()).await?);
         }
         if is_first {
             settings.keep = keep.over(self.last_retention(&site).await);
@@ -116,6 +121,17 @@ impl Backups {
             }
         }
         None
+    }
+
+    /// A name may be excluded before its data exists, so this is no error.
+    async fn exclusion_notice(&self, names: Vec<String>) -> Result<Option<String>, ServiceError> {
+        let names = self.agent.store.read(|reader| inventory::unmatched(reader, names)).await?;
+        Ok((!names.is_empty()).then(|| {
+            format!(
+                "no data matches the exclusion of {} yet; name a whole volume or mounted path, as `starling backup inspect` lists it",
+                few(names).join(", ")
+            )
+        }))
     }
 
     /// It also asks the other nodes whether they can use the repository.
