@@ -1,6 +1,7 @@
 """`node replace`, and putting one file back."""
 
 import json
+import shlex
 import shutil
 import subprocess
 from dataclasses import replace
@@ -211,17 +212,27 @@ def test_path_that_has_moved_into_a_project_volume_is_not_restored(cluster, repo
 
 
 @pytest.mark.destroys_cluster
-def test_saved_path_of_a_global_job_is_not_a_loss(cluster, repository):
+def test_saved_path_does_not_replace_that_of_the_new_node(cluster, repository):
     new, old = cluster.hosts
-    logs = new.disk / "logs"
+    logs = new.disk / "Ann's logs"
     collector = ["--name=collector", "--global", "-v", f"{logs}:/data", BUSYBOX]
     new.cli(*RUN, "-d", *collector, *daemon(record("rows")))
     expect_running(cluster, "collector", new, old)
     wait_until("the rows", lambda: all((it.path(logs) / "rows").exists() for it in cluster.hosts))
+    start_service(cluster, "reader", f"--volume={logs}:/logs", *on(old))
+    expect_running(cluster, "reader", old)
     backup = back_up(new)["id"]
     cut_power(old)
 
-    new.cli("node", "replace", old.name, "--if-backed-up")
+    command = ["node", "replace", old.name, "--if-backed-up"]
+    (path,) = new.json(*command, "--dry-run")["data"]
+    assert (path["backup"], path["unused_backup"]["id"]) == (None, backup)
+    expect_error(new, "no_backup", *command)
+
+    # Each node has its own data of a global job, so that alone is no loss.
+    new.cli("rm", "--force", "--ack=local", "reader")
+    (notice,) = new.json(*command)["notices"]
+    assert {backup, str(logs)} <= set(shlex.split(notice.split("`")[1]))
     # The removal of a node may restart another replica, which then repeats its row.
     expect_output(new, "collector", "sort -u /data/rows", new.name)
     restored = restore_copy(cluster, str(logs), backup, "--from", old.name)

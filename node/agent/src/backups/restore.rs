@@ -19,6 +19,7 @@ use gossip_core::id::NodeId;
 use gossip_core::origin::{Ancestor, FormerMember, Origin};
 use gossip_core::overlay::FloatingAddress;
 use gossip_core::volume::Creator;
+use starling_api::text::argument;
 use starling_api::types::Complaint;
 use starling_api::volumes::VolumeView;
 use starling_api::volumes::backups::{
@@ -83,6 +84,13 @@ fn no_data(name: &str) -> ServiceError {
         complaint
             .hint("an earlier one may; see `starling backup ls` and `starling backup inspect ID`"),
     )
+}
+
+/// The command that restores one node's copy of a volume or a path as a new volume.
+fn copy_command(backup: Option<&str>, name: &str, node: &str) -> String {
+    let backup = backup.map(|id| format!(" {id}")).unwrap_or_default();
+    let (name, node) = (argument(name), argument(node));
+    format!("starling backup restore{backup} --volume {name} --from {node} --as NAME")
 }
 
 fn available(core: &Core) -> BTreeMap<NodeId, NodeCard> {
@@ -255,7 +263,7 @@ impl Restore {
                 format!("{path} is on a share, which the original cluster may be using"),
             );
             return Err(ServiceError::conflict(
-                complaint.hint(format!("restore it with --volume {path} --as NAME")),
+                complaint.hint(format!("restore it with --volume {} --as NAME", argument(path))),
             ));
         }
         Ok(())
@@ -374,7 +382,7 @@ impl Restore {
             {
                 let hint = format!(
                     "nothing was started; fix the cause and run this again, or add --exclude {}",
-                    item.source.name()
+                    argument(&item.source.name())
                 );
                 match self.item(nodes.get(&item.node), &item).await {
                     Ok(outcome) => item.outcome = outcome,
@@ -395,7 +403,10 @@ impl Restore {
                 }
             } else {
                 let (source, from) = (&item.source, manifest.node_name(&item.node));
-                self.report.notices.push(format!("{source} of {from} has no node of its own; `starling backup restore {} --volume {} --from {from} --as NAME` restores it", self.report.id, source.name()));
+                let command = copy_command(Some(&self.report.id), &source.name(), from);
+                self.report.notices.push(format!(
+                    "{source} of {from} has no node of its own; `{command}` restores it"
+                ));
                 if matches!(source, Source::Volume { copy, .. } if copy.creator == Creator::EachNode || copy.unwritten)
                 {
                     continue;

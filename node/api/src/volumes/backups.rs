@@ -201,8 +201,17 @@ pub struct ReplaceReport {
 pub struct ReplacedData {
     pub name: String,
 
-    /// Later changes are lost. Without a backup, all of it is.
+    /// The one that is restored. Later changes are lost.
     pub backup: Option<LastBackup>,
+    /// One that has the data, but would replace that of a job on the new node. Without either, all is lost.
+    #[serde(default)]
+    pub unused_backup: Option<LastBackup>,
+}
+
+impl ReplacedData {
+    pub fn lost(name: String) -> Self {
+        Self { name, backup: None, unused_backup: None }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

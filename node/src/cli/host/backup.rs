@@ -132,7 +132,11 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
     {
         let complaint =
             Complaint::new("bad_backup", format!("{given} is not a host's identity file"));
-        return Err(complaint.hint(format!("for a repository, run `starling up` and `starling backup restore --repository {given}`")).into());
+        let hint = format!(
+            "for a repository, run `starling up` and `starling backup restore --repository {}`",
+            starling_api::text::argument(&given)
+        );
+        return Err(complaint.hint(hint).into());
     }
     let data = &places.data;
     for name in NEEDED {

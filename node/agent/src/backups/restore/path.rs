@@ -3,6 +3,7 @@
 //! Invariant: it replaces neither the live data of a share nor the files that a host needs itself.
 
 use gossip_core::id::NodeId;
+use starling_api::text::argument;
 
 use super::Restore;
 use crate::backups::inventory::paths::is_vital;
@@ -27,7 +28,8 @@ impl Restore {
             self.report.notices.push(format!("{path} is on a share, and keeps its current data"));
         } else if has_data && is_vital(path) {
             self.report.notices.push(format!(
-                "{path} was not restored, because the new host has its own files there; `starling backup restore ID --path {path}` replaces them"
+                "{path} was not restored, because the new host has its own files there; `starling backup restore ID --path {}` replaces them",
+                argument(path)
             ));
             return Ok(Outcome::Omitted(String::new()));
         } else {

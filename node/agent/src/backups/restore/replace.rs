@@ -84,9 +84,7 @@ impl Backups {
             .await??;
         let mut report = plan.report();
         let unknown = "the data of an unreadable snapshot, which may be newer";
-        report
-            .data
-            .extend(has_gaps.then(|| ReplacedData { name: unknown.to_owned(), backup: None }));
+        report.data.extend(has_gaps.then(|| ReplacedData::lost(unknown.to_owned())));
         if request.dry_run {
             return Ok(report);
         }
@@ -94,8 +92,8 @@ impl Backups {
             report.data.iter().filter(|data| data.backup.is_none()).map(|data| data.name.clone()),
         );
         if !lost.is_empty() && !request.accept_loss {
-            let complaint =
-                Complaint::new("no_backup", format!("no backup has {}", few(lost).join(", ")));
+            let message = format!("no backup would restore {}", few(lost).join(", "));
+            let complaint = Complaint::new("no_backup", message);
             return Err(ServiceError::conflict(
                 complaint
                     .hint("--yes accepts that loss; a job that gets no data at all does not start"),

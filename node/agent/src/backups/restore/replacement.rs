@@ -14,7 +14,7 @@ use starling_api::types::Complaint;
 use starling_api::volumes::backups::{LastBackup, ReplaceReport, ReplacedData};
 use starling_api::volumes::{CopyRole, CopyView, VolumeView};
 
-use super::available;
+use super::{available, copy_command};
 use crate::backups::inventory::paths::is_vital;
 use crate::backups::inventory::{self, overlap};
 use crate::backups::manifest::architecture;
@@ -183,8 +183,10 @@ impl Replacement {
                 || others().any(is_successor)
                 || settings.is_some_and(|settings| settings.abandoned.contains(&copy.id))
             {
+                let command = copy_command(None, &source.name(), &card.name);
                 self.notices.push(format!(
-                    "tasks use another copy of {source}; `starling backup restore --volume {} --from {} --as NAME` restores this one", source.name(), card.name));
+                    "tasks use another copy of {source}; `{command}` restores this one"
+                ));
             } else {
                 self.manifest.items.push(Item {
                     node: self.old,
@@ -393,9 +395,8 @@ impl Replacement {
             let backup = item.data_id().and_then(|id| self.sources.get(&id));
             let mut notice = format!("a job has its own {path} on the new node");
             if let Some(LastBackup { id, .. }) = backup {
-                notice += &format!(
-                    "; `starling backup restore {id} --volume {path} --from {old} --as NAME` restores that of {old}"
-                );
+                let command = copy_command(Some(id), path, &old);
+                notice += &format!("; `{command}` restores that of {old}");
                 if is_per_node(jobs, self.old, path) {
                     self.notices.push(notice);
                     return false;
@@ -466,15 +467,13 @@ impl Replacement {
         let open = self.manifest.items.iter().filter(|item| {
             !(self.record.has_moved_jobs && matches!(item.source, Source::Path { .. }))
         });
-        let data = open.map(|item| ReplacedData {
-            name: item.source.name(),
-
-            backup: item
-                .content()
-                .and(item.data_id())
-                .and_then(|id| self.sources.get(&id).cloned()),
+        let data = open.map(|item| {
+            let saved = item.data_id().and_then(|id| self.sources.get(&id).cloned());
+            let (backup, unused_backup) =
+                if item.content().is_some() { (saved, None) } else { (None, saved) };
+            ReplacedData { name: item.source.name(), backup, unused_backup }
         });
-        let lost = self.lost.iter().map(|name| ReplacedData { name: name.clone(), backup: None });
+        let lost = self.lost.iter().cloned().map(ReplacedData::lost);
         ReplaceReport {
             old: self.manifest.node_name(&self.old).to_owned(),
             data: data.chain(lost).collect(),

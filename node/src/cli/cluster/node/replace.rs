@@ -70,14 +70,20 @@ fn describe(plan: &ReplaceReport) -> Vec<String> {
         "{} takes the labels and the work of {}, which is removed",
         plan.new, plan.old
     )];
-    lines.extend(plan.data.iter().map(|data| match &data.backup {
-        Some(backup) => format!(
+    lines.extend(plan.data.iter().map(|data| match (&data.backup, &data.unused_backup) {
+        (Some(backup), _) => format!(
             "  {}: changes since backup {} ({} old) are lost",
             data.name,
             backup.id,
             age(wall_now(), backup.time)
         ),
-        None => format!("  {}: lost entirely", data.name),
+        (None, Some(backup)) => format!(
+            "  {}: not restored; it stays in backup {} ({} old)",
+            data.name,
+            backup.id,
+            age(wall_now(), backup.time)
+        ),
+        (None, None) => format!("  {}: lost entirely", data.name),
     }));
     lines.extend(plan.jobs.iter().map(|job| format!("  job {job} moves")));
     lines.extend(plan.notices.iter().map(|notice| format!("  {notice}")));
