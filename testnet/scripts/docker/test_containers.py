@@ -209,7 +209,8 @@ def test_events(cluster: Cluster) -> None:
 
 def test_prune_spares_other_nodes(cluster: Cluster) -> None:
     first, second, _ = clients(cluster)
-    first.cli("create", "--name", "idle", BUSYBOX, "true")
+    first.cli("network", "create", "quiet")
+    first.cli("create", "--name", "idle", "--network", "quiet", BUSYBOX, "true")
     first.cli("volume", "create", "spare")
     containers = partial(second.column, "Names", "ps", "-a")
     volumes = partial(second.column, "Name", "volume", "ls")
@@ -218,6 +219,7 @@ def test_prune_spares_other_nodes(cluster: Cluster) -> None:
         client.cli("system", "prune", "-f")
         client.cli("volume", "prune", "-af")
         eventually("what is left", lambda: containers() + volumes(), left)
+        expect("the network", "quiet" in client.column("Name", "network", "ls"), bool(left))
 
 
 def test_networks_ports_and_volumes(cluster: Cluster) -> None:

@@ -262,14 +262,19 @@ async fn remove(call: &Call, network: &Value) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// A stopped container keeps its networks, because it may be another node's.
 async fn prune(call: &Call) -> Reply {
     let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
     let is_own = |it: &&Value| {
         text(&it["Options"]["starling.network"]).starts_with(&format!("{}/", call.namespace()))
     };
-    for network in
-        all(call).await?.iter().filter(is_own).filter(|it| filters.has_labels(&it["Labels"]))
-    {
+    let containers = call.containers().await?;
+    let connections = Vec::from_iter(containers.iter().map(|it| inspect::connections(call, it)));
+    let is_wanted = |network: &&Value| {
+        filters.has_labels(&network["Labels"])
+            && connections.iter().all(|own| own.get(text(&network["Name"])).is_none())
+    };
+    for network in all(call).await?.iter().filter(is_own).filter(is_wanted) {
         match remove(call, network).await {
             Err(Refusal(StatusCode::CONFLICT | StatusCode::FORBIDDEN, _)) => {}
             done => removed.push(done.map(|()| network["Name"].clone())?),
