@@ -3,7 +3,7 @@
 //! Invariant: no setting returns to its default unasked, because the retention decides what is deleted.
 
 use gossip_core::schedule::Schedule;
-use starling_api::text::few;
+use starling_api::text::{argument, few};
 use starling_api::types::{Accepted, Complaint};
 use starling_api::volumes::backups::{
     BackupSettings, ConfigureBackups, RepositoryChange, Retention,
@@ -126,6 +126,7 @@ impl Backups {
     /// A name may be excluded before its data exists, so this is no error.
     async fn exclusion_notice(&self, names: Vec<String>) -> Result<Option<String>, ServiceError> {
         let names = self.agent.store.read(|reader| inventory::unmatched(reader, names)).await?;
+        let names = Vec::from_iter(names.iter().map(|name| argument(name).into_owned()));
         Ok((!names.is_empty()).then(|| {
             format!(
                 "no data matches the exclusion of {} yet; name a whole volume or mounted path, as `starling backup inspect` lists it",
