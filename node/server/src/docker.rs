@@ -252,10 +252,9 @@ impl Call {
         self.is_from("compose/") || self.is_from("docker-compose/")
     }
 
-    /// Precedes the deletion of a volume with these labels, or of the volumes of such a container.
-    async fn check_deletion(&self, labels: &Value) -> Result<(), Refusal> {
+    /// Precedes the deletion of a volume that may belong to this project.
+    async fn check_deletion(&self, project: &str) -> Result<(), Refusal> {
         if self.is_from_compose() {
-            let project = text(&labels[gossip_core::spec::PROJECT_LABEL]);
             self.service.check_compose_deletion(&self.principal, project).await?;
         }
         Ok(())

@@ -59,7 +59,9 @@ def test_an_unrelated_directory_is_refused(cluster):
 def test_remote_docker_compose_deletes_volumes_only_through_the_home(cluster):
     n1, n2, _ = cluster.hosts
     wiki = application(new_project(cluster, "wiki/site"), "wiki")
-    wiki.up()
+    # Like a restored one, it has no labels.
+    n1.cli("volume", "create", "site_db")
+    wiki.through("docker", "up", "-d")
     wiki.sh("db", "echo pages >/db/book")
 
     def delete(project, host):
@@ -67,14 +69,15 @@ def test_remote_docker_compose_deletes_volumes_only_through_the_home(cluster):
         return project.through("docker", "down", "-v", check=False, socket=socket).returncode
 
     trial = application(remote_project(cluster, "trial/site"), "trial")
+    eventually("the container on n2", lambda: any(users(n2, "site_db")), True)
     assert delete(trial, n2) != 0
-    wiki.compose("down")
+    wiki.through("docker", "down")
     eventually("the volume on n2", lambda: users(n2, "site_db"), [[]])
     assert delete(trial, n2) != 0
 
     # As over SSH, the agent's peer is a relay in some other directory.
     relayed = application(new_project(cluster, "trial/site", n2), "trial")
-    socket = n2.disk / "relay.sock"
+    socket = n2.disk / "compose.sock"
     relay = ["socat", f"UNIX-LISTEN:{socket},fork", f"UNIX-CONNECT:{DOCKER_SOCKET}"]
     with subprocess.Popen([*n2.prefix, *relay], start_new_session=True) as process:
         try:

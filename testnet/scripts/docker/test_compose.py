@@ -40,7 +40,10 @@ def test_shop(cluster: Cluster) -> None:
     first.cli(*project, "up", "-d")
     expect("containers after a second `up`", first.column("ID", "ps"), containers)
     expect("orders", list_orders(address), orders)
-    second.cli(*project, "down", "--volumes", "--timeout", "1")
+    second.cli(*project, "down", "--timeout", "1")
     label = ["--filter", "label=com.docker.compose.project=shop"]
-    for listing in (["ps", "-a"], ["network", "ls"], ["volume", "ls"]):
+    for listing in (["ps", "-a"], ["network", "ls"]):
         expect(f"`{' '.join(listing)}` after `down`", second.rows(*listing, *label), [])
+    eventually("containers on the home node", lambda: first.rows("ps", "-a", *label), [])
+    first.cli(*project, "down", "--volumes")
+    expect("volumes after `down --volumes`", first.rows("volume", "ls", *label), [])

@@ -76,6 +76,12 @@ class Clients:
     def docker_compose(self, *args: Arg) -> str:
         return self._run(self._tools.compose, args, self._docker_env())
 
+    def local_docker_compose(self, *args: Arg) -> str:
+        """Run it on the host, where the agent can see its directory."""
+        nsenter, *options = self.host.prefix
+        env = {"DOCKER_HOST": f"unix://{DOCKER_SOCKET}"}
+        return self._run(Path(nsenter), [*options, self._tools.compose, *args], env)
+
     def kubectl(self, *args: Arg) -> str:
         return self._run(self._kubectl, args, {"KUBECONFIG": str(self._kubeconfig)})
 

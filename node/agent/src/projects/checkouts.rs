@@ -2,7 +2,7 @@
 //!
 //! `starling compose` recognises its own checkout, because the evidence is on its machine. For Docker
 //! Compose the agent does, when it lists the project's parts and when it creates a container. If it
-//! cannot see that client's directory, only the home node deletes such a project's volumes.
+//! cannot see that client's directory, only the home node deletes the project's volumes.
 
 use std::path::{Path, PathBuf};
 
@@ -21,10 +21,6 @@ impl ProjectName {
     pub(super) fn checkouts(&self, reader: Reader<'_>) -> Vec<Checkout> {
         reader.project(&self.namespace, &self.name).known_checkouts()
     }
-
-    fn is_named_after(&self, directory: &Path) -> bool {
-        project_name(&directory.file_name().unwrap_or_default().to_string_lossy()) == self.name
-    }
 }
 
 fn states_name(options: &Options) -> bool {
@@ -42,14 +38,19 @@ pub(super) fn for_docker(error: ServiceError) -> ServiceError {
     ServiceError::new(kind, complaint)
 }
 
-async fn invocation_of(principal: &Principal) -> Option<Invocation> {
+/// Reads something from the process of a local Docker Compose.
+async fn read_client<T: Send + 'static>(
+    principal: &Principal,
+    read: fn(&Invocation) -> T,
+) -> Option<T> {
     let pid = principal.process?;
-    tokio::task::spawn_blocking(move || Invocation::of_process(pid)).await.ok()?
+    tokio::task::spawn_blocking(move || Invocation::of_process(pid).as_ref().map(read))
+        .await
+        .ok()?
 }
 
 async fn options_of(principal: &Principal) -> Option<Options> {
-    let invocation = invocation_of(principal).await?;
-    tokio::task::spawn_blocking(move || invocation.options()).await.ok()?
+    read_client(principal, Invocation::options).await?
 }
 
 impl Projects {
@@ -100,21 +101,20 @@ impl Projects {
         name: &str,
     ) -> Result<(), ServiceError> {
         let Ok(project) = ProjectName::parse(principal, name) else { return Ok(()) };
-        let is_ambiguous = move |reader: Reader<'_>| {
-            let all = project.checkouts(reader);
-            let mut paths =
-                all.iter().flat_map(|known| known.link.iter().chain([&known.directory]));
-            paths.any(|directory| project.is_named_after(directory))
-                && project.home(reader).is_none_or(|home| home.node != reader.core.me())
+        let other_home = move |reader: Reader<'_>| match project.home(reader) {
+            Some(home) if home.node == reader.core.me() => None,
+            Some(home) => Some(reader.core.node_name(&home.node)),
+            None => project.checkouts(reader).first().map(|_| "a removed node".to_owned()),
         };
-        if !self.agent.store.read(is_ambiguous).await? || invocation_of(principal).await.is_some() {
+        let Some(home) = self.agent.store.read(other_home).await? else { return Ok(()) };
+        if read_client(principal, Invocation::selects_project).await == Some(true) {
             return Ok(());
         }
         let complaint =
             Complaint::new("other_checkout", format!("the volumes of {name} were not deleted"))
-                .because("this node is not that project's home, and cannot see your directory")
+                .because(format!("its home is {home}, and this node cannot see your directory"))
                 .hint(format!(
-                    "if it is your project, connect to the node that `starling compose ls` shows, or run `starling compose -p {name} down -v`"
+                    "if it is your project, connect to its home, or use `docker compose down` and `docker volume rm`; if not, `starling compose -p {name} start` starts what this command has stopped"
                 ));
         // Docker Compose takes a conflict for a volume in use, and exits with 0.
         Err(for_docker(ServiceError::new(ErrorKind::Forbidden, complaint)))
@@ -127,7 +127,8 @@ impl Projects {
         project: &ProjectName,
         (directory, files): (PathBuf, Vec<PathBuf>),
     ) -> Result<Origin, Gone> {
-        let (me, is_named) = (self.agent.facts.node, !project.is_named_after(&directory));
+        let (me, folder) = (self.agent.facts.node, directory.file_name().unwrap_or_default());
+        let is_named = project_name(&folder.to_string_lossy()) != project.name;
         if principal.host_user.is_none() {
             // Its files cannot be read. On the home node the name means what it does under Docker.
             let key = project.clone();

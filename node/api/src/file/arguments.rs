@@ -20,6 +20,11 @@ const WITH_VALUE: [&str; 14] = [
     "-l",
 ];
 
+/// The subcommands by which a process is known to be Docker Compose. Its program may have any name.
+const COMMANDS: &str = "alpha attach bridge build commit config convert cp create down events exec \
+    export images kill logs ls pause port ps publish pull push restart rm run scale start stats stop \
+    top unpause up volumes wait watch";
+
 /// Paths may be relative.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Arguments {
@@ -30,7 +35,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Reads the options before the subcommand. Version 1 runs in Python.
+    /// Reads the options before the subcommand. `None` for another program. Version 1 runs in Python.
     pub fn parse(all: &[String]) -> Option<Self> {
         let is_script = Path::new(all.first()?).file_name()?.to_str()?.starts_with("python");
         let (mut words, mut found) = (all.iter().skip(1 + usize::from(is_script)), Self::default());
@@ -44,7 +49,7 @@ impl Arguments {
                 }
                 // The docker CLI passes this to its plugin.
                 _ if word == "compose" => continue,
-                _ => break,
+                _ => return COMMANDS.split(' ').any(|known| known == word).then_some(found),
             };
             let mut value = || attached.or_else(|| words.next().map(String::as_str));
             match option {
@@ -56,7 +61,7 @@ impl Arguments {
                 _ => {}
             }
         }
-        Some(found)
+        None
     }
 }
 
@@ -85,7 +90,13 @@ mod tests {
             assert_eq!(read(line).as_ref(), Some(&named), "{line}");
         }
         assert_eq!(read("docker-compose run -p 80:80 web"), Some(Arguments::default()));
-        for line in ["docker-compose -f", ""] {
+        for line in [
+            "docker-compose -f",
+            "",
+            "docker system dial-stdio",
+            "socat UNIX-LISTEN:compose.sock UNIX-CONNECT:docker.sock",
+            "haproxy -f proxy.cfg",
+        ] {
             assert_eq!(read(line), None, "{line}");
         }
     }

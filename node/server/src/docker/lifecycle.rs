@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use gossip_core::spec::PROJECT_LABEL;
 use serde_json::json;
 use starling_agent::containers::{Container, RemoveOptions, StopOptions};
 use starling_api::frameworks::inventory::TaskState;
 
-use super::{Call, Refusal, Reply, create, json_lines, no_content, ok};
+use super::{Call, Refusal, Reply, create, json_lines, no_content, ok, text};
 use crate::streams::{produced, send_line};
 
 /// How long the end of a wait is held back for the clients that are attached.
@@ -122,7 +123,7 @@ fn is_created_here(call: &Call, container: &Container) -> bool {
 pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
     let options = RemoveOptions { force: call.flag("force"), volumes: call.flag("v") };
     if options.volumes && !is_created_here(call, it) {
-        call.check_deletion(&it.labels()).await?;
+        call.check_deletion(text(&it.labels()[PROJECT_LABEL])).await?;
     }
     call.service.remove_container(&call.principal, it, options).await?;
     no_content()

@@ -187,10 +187,17 @@ async fn create(call: &Call) -> Reply {
 
 async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
     let volume = find(call, name).await?;
+    // A restored volume has no labels, and Docker Compose finds it as PROJECT_NAME.
+    let projects = match volume["Labels"][PROJECT_LABEL].as_str() {
+        Some(project) => vec![project],
+        None => name.match_indices('_').map(|(end, _)| &name[..end]).collect(),
+    };
+    for project in projects {
+        call.check_deletion(project).await?;
+    }
     if volume["UsageData"]["RefCount"] != 0 {
         return Err(Refusal::conflict(format!("remove {name}: volume is in use")));
     }
-    call.check_deletion(&volume["Labels"]).await?;
     match volume["Status"]["Volume"].as_str() {
         Some(stored) => {
             _ = call

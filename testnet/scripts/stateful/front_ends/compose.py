@@ -204,3 +204,7 @@ class DockerCompose(Project):
 
     def start(self) -> None:
         self.compose("start")
+
+    def delete(self) -> None:
+        """A remote client deletes volumes only through the project's home node."""
+        self.clients.local_docker_compose("-f", self.file, "down", "-v")

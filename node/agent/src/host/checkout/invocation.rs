@@ -43,14 +43,7 @@ impl Invocation {
             let bytes = input::read_file(&process.join(name), PROCESS_BYTES_MAX)?;
             Ok(String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect())
         };
-        let words = list("cmdline").ok()?;
-        // Version 1 is a script, and a link may give the program any name.
-        let mut programs =
-            words.iter().take(2).map(PathBuf::from).chain(process.join("exe").read_link());
-        programs.find(|program| {
-            program.file_name().is_some_and(|name| name.to_string_lossy().contains("compose"))
-        })?;
-        let mut arguments = Arguments::parse(&words)?;
+        let mut arguments = Arguments::parse(&list("cmdline").ok()?)?;
         let pairs = list("environ").ok()?;
         let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
         let variables: Variables =
@@ -67,6 +60,13 @@ impl Invocation {
             |typed: &PathBuf| typed.is_absolute() && super::is_same_directory(typed, &real);
         let working_directory = typed.filter(is_same).unwrap_or(real);
         Some(Self { working_directory, variables, arguments })
+    }
+
+    /// Whether it names a project, or has a Compose file that does.
+    pub(crate) fn selects_project(&self) -> bool {
+        self.arguments.name.is_some()
+            || self.variables.contains_key("COMPOSE_PROJECT_NAME")
+            || self.options().is_some()
     }
 
     pub fn absolute(&self, path: &Path) -> PathBuf {
