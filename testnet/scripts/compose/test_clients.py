@@ -317,3 +317,13 @@ def test_start_refuses_a_port_that_was_taken_meanwhile(cluster: Cluster) -> None
     expect("error", first.error("compose", "start")["code"], "port_taken")
     second.compose("down")
     first.compose("start")
+
+
+def test_stopped_project_survives_a_prune(cluster: Cluster) -> None:
+    project = new_project(cluster, "resting")
+    project.define({"web": service()})
+    project.up()
+    project.compose("stop")
+    assert project.request("POST /networks/prune", socket=DOCKER_SOCKET)[0] == 200
+    project.compose("start")
+    eventually("the service", project.nodes, {"web": [cluster.first.name]})
