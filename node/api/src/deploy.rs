@@ -167,6 +167,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     spec.groups.iter_mut().for_each(|group| group.order.clear());
     // Format 20 agents did not record this. A batch job that they stored must not run again for it.
     spec.abandons_volumes &= spec.kind == JobKind::Service || spec.schedule.is_some();
+    spec.heals &= spec.kind == JobKind::Service || spec.schedule.is_some();
     // Nor did released agents record `replacement` for a batch job.
     spec.heal = spec.heal.filter(|_| spec.kind == JobKind::Service || spec.schedule.is_some());
     spec.schedule.iter_mut().for_each(|schedule| schedule.since = WallTime::default());

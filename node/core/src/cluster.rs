@@ -252,6 +252,10 @@ impl Cluster {
         self.state.nodes().map(|(node, _)| *node).filter(|node| *node != self.me)
     }
 
+    pub(crate) fn members(&self) -> BTreeSet<NodeId> {
+        self.others().chain([self.me]).collect()
+    }
+
     /// Whether this node and the peers that pass the test are more than half of the members.
     pub(crate) fn is_majority(&self, test: impl Fn(&NodeId) -> bool) -> bool {
         2 * (self.others().filter(test).count() + 1) > self.others().count() + 1

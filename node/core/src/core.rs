@@ -326,7 +326,7 @@ impl Core {
         }
         self.with_allocations(|it, cx, out| it.tick_leases(cx, now, dice, out));
         self.with_scheduler(|it, cx, out| it.tick(cx, now, out));
-        self.tick_restored();
+        self.tick_restored(now);
         self.jobs.tick_asks(&self.cluster, now, &mut self.outbox);
         self.with_allocations(|it, cx, out| it.empty(cx, now, out));
         self.jobs.tick_remains(&self.cluster, now, &mut self.outbox);

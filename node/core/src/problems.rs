@@ -102,6 +102,7 @@ codes! {
     JobWaiting "job_waiting" Warning 20,
     RolloutStuck "rollout_stuck" Warning 15,
     ScheduledRunFailed "scheduled_run_failed" Warning 0,
+    ScheduledRunMissed "scheduled_run_missed" Warning 10,
     NodeFlapping "node_flapping" Warning 0,
     MemoryPressure "memory_pressure" Warning 0,
     PidPressure "pid_pressure" Warning 0,

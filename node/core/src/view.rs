@@ -11,6 +11,7 @@ mod nodes;
 mod opinion;
 mod outline;
 mod probes;
+mod schedule_problems;
 mod task_state;
 mod tasks;
 mod updating;
@@ -495,7 +496,9 @@ impl View<'_> {
         view.detail = detail;
         if self.cluster.is_claim_lost(&node, claim) {
             view.state = TaskState::Lost;
-            let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
+            let waits = if placer::waits_for_lost(self.cluster, &slot.job)
+                || crate::policy::once::is_awaited(self.cluster, spec)
+            {
                 "; waiting for it to return"
             } else {
                 ""

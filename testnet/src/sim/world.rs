@@ -307,7 +307,9 @@ impl World {
         // What waits for a host goes on by a user's word alone.
         let mut specs = self.jobs.iter().map(|job| &job.spec);
         if specs.any(|spec| {
-            spec.on_loss == OnLoss::Wait || spec.groups.iter().any(|it| spec.waits_for_volumes(it))
+            spec.on_loss == OnLoss::Wait
+                || spec.is_declared_once()
+                || spec.groups.iter().any(|it| spec.waits_for_volumes(it))
         }) {
             self.remove(gone);
         }

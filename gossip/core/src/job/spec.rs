@@ -165,6 +165,16 @@ pub struct JobSpec {
     /// Set by admission if a token of one namespace wrote it. The policy then limits its preemption.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confined: bool,
+    /// Whether the user asked that a single task be replaced on an unreachable node, with
+    /// `--rerun on-loss` or the `replicas` or `placement` of a Compose service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub heals: bool,
+    /// Whether a scheduled run stops the earlier ones, instead of waiting for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces_runs: bool,
+    /// A scheduled run that is later than this does not start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_deadline_s: Option<u64>,
     /// What a newer version wrote.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -262,6 +272,9 @@ impl JobSpec {
             resumes: None,
             abandons_volumes: false,
             confined: false,
+            heals: false,
+            replaces_runs: false,
+            start_deadline_s: None,
             unknown: Unknown::new(),
         }
     }

@@ -43,12 +43,6 @@ pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
     .then_some(kind)
 }
 
-/// Whether it has anonymous volumes that no backup includes.
-pub(super) fn has_unrecorded_volumes(spec: &JobSpec) -> bool {
-    let is_array = spec.is_array() && spec.groups.iter().any(|group| group.count > 1);
-    spec.has_anonymous_volumes() && (spec.global || is_array)
-}
-
 /// The version that still serves while an update is stuck, if no replica of the new one does.
 fn serving_version(workload: &Workload) -> Option<JobSpec> {
     workload.view.updating.as_ref().filter(|update| update.stuck)?;
@@ -233,7 +227,7 @@ fn gaps(jobs: &[Job]) -> BTreeSet<(String, String, bool)> {
                 gaps.insert((what, share.device.clone(), !read_only && !is_over));
             }
         }
-        if has_unrecorded_volumes(spec) {
+        if spec.has_unrecorded_volumes() {
             gaps.insert((format!("the anonymous volumes of {name}"), name.clone(), !is_over));
         }
     }

@@ -16,7 +16,7 @@ use starling_api::volumes::backups::RestoreReport;
 use starling_core::effect::JobEdit;
 
 use super::inventory::paths::is_replaceable;
-use super::inventory::{has_unrecorded_volumes, restorable_kind};
+use super::inventory::restorable_kind;
 use super::manifest::{Item, Job, Manifest, Source};
 use super::node_map::NodeMap;
 use super::{cause, failed};
@@ -183,7 +183,7 @@ fn missing_data(manifest: &Manifest, job: &Job) -> Option<String> {
         .filter(is_used)
         .find(|item| item.content().is_none())
         .map(|item| item.source.to_string())
-        .or_else(|| has_unrecorded_volumes(&job.spec).then(|| "an anonymous volume".to_owned()));
+        .or_else(|| job.spec.has_unrecorded_volumes().then(|| "an anonymous volume".to_owned()));
     volume.or_else(|| missing_path(manifest, job))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gossip_core::fact::{ClaimState, TaskEnd};
 use gossip_core::id::JobId;
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec};
+use gossip_core::spec::{GroupSpec, JobSpec};
 use starling_api::access::Role;
 use starling_api::query::{RemoveQuery, StopQuery};
 use starling_api::text::few;
@@ -193,7 +193,7 @@ impl JobManager {
                 state.lineage(&job).into_iter().skip_while(|other| *other != job).skip(1);
             let is_last = later.all(|other| state.job(&other).is_none_or(|intent| intent.removed));
             is_last.then(|| {
-                (state.origin(&job), has_unlisted_volumes(spec), spec.has_anonymous_volumes())
+                (state.origin(&job), spec.has_unrecorded_volumes(), spec.has_anonymous_volumes())
             })
         };
         let Some((origin, is_unlisted, has_any)) = self.agent.store.look(at_stake).await? else {
@@ -218,14 +218,6 @@ fn has_disposable_volumes(spec: &JobSpec) -> bool {
         || spec.run_of.is_some()
         || spec.schedule.is_some()
         || tasks.any(|task| task.pod.is_some())
-}
-
-/// No node records the anonymous volumes of these jobs.
-fn has_unlisted_volumes(spec: &JobSpec) -> bool {
-    spec.groups.iter().any(|group| {
-        group.has_anonymous_volumes()
-            && (spec.global || (spec.kind == JobKind::Batch && group.count > 1))
-    })
 }
 
 pub(super) async fn wait_until_stopped(

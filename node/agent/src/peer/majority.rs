@@ -1,9 +1,10 @@
-//! Confirms that this node reaches the majority of a replicated volume's voters.
+//! Confirms that this node reaches the majority of a replicated volume's voters, or of the members.
 //!
 //! The voters choose the primary, but a project's jobs and records merge by "the later one wins". A change
 //! from behind a partition would overrule the side that has the live data. A lease outlasts the start of
 //! a partition, so the voters are asked each time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -11,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use gossip_core::id::NodeId;
 use hyper::Method;
 use starling_api::types::Complaint;
-use starling_core::Core;
+use starling_core::{Core, is_deciding};
 
 use crate::agent::Agent;
 use crate::error::ServiceError;
@@ -47,6 +48,53 @@ async fn replies(agent: &Agent, node: NodeId) -> bool {
     false
 }
 
+/// Asks the nodes until enough have replied. Otherwise returns the names of the silent ones.
+async fn poll(
+    agent: &Agent,
+    nodes: Vec<(NodeId, String)>,
+    is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+) -> Result<(), Vec<String>> {
+    let ask = async |(node, name): (NodeId, String)| {
+        let has_replied = tokio::time::timeout(REPLY_WITHIN, replies(agent, node)).await;
+        (has_replied == Ok(true)).then_some(node).ok_or(name)
+    };
+    let (mut replied, mut silent) = (BTreeSet::new(), Vec::new());
+    let mut pending = FuturesUnordered::from_iter(nodes.into_iter().map(ask));
+    while let Some(result) = pending.next().await {
+        match result {
+            Ok(node) => _ = replied.insert(node),
+            Err(name) => silent.push(name),
+        }
+        if is_enough(&replied) {
+            return Ok(());
+        }
+    }
+    silent.sort();
+    Err(silent)
+}
+
+/// Only the deciding side of a partition creates a volume, so that its name never has two.
+pub(crate) async fn confirm_new_volume(
+    agent: &Agent,
+    (namespace, name): &(String, String),
+) -> Result<(), ServiceError> {
+    let named = |core: &Core, _| {
+        Vec::from_iter(core.members().into_iter().map(|node| (node, core.node_name(&node))))
+    };
+    let all = agent.store.look(named).await?;
+    let members = all.iter().map(|(node, _)| *node).collect();
+    let is_enough =
+        |replied: &BTreeSet<NodeId>| is_deciding(&members, |node| replied.contains(node));
+    poll(agent, all, is_enough).await.map_err(|unreachable| {
+        let name = gossip_core::spec::reference(namespace, name);
+        let message = format!("{} reaches too few nodes to create the volume {name}", agent.facts.name);
+        let complaint = Complaint::new("no_majority", message)
+            .because(format!("it may also be created on {}", unreachable.join(" or ")))
+            .hint("run this there, or wait for the connection; if those nodes are gone for good, run `starling node rm --force NODE`");
+        ServiceError::conflict(complaint)
+    })
+}
+
 /// `volume` is a namespace and a name. One that is not replicated needs no majority.
 pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(), ServiceError> {
     let name = gossip_core::spec::reference(&volume.0, &volume.1);
@@ -54,20 +102,10 @@ pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(
     if all.is_empty() {
         return Ok(());
     }
-    let ask = async |(node, name): (NodeId, String)| {
-        let has_replied = tokio::time::timeout(REPLY_WITHIN, replies(agent, node)).await;
-        (name, has_replied == Ok(true))
+    let needed = all.len() / 2 + 1;
+    let Err(unreachable) = poll(agent, all, |replied| replied.len() >= needed).await else {
+        return Ok(());
     };
-    let (mut needed, mut unreachable) = (all.len() / 2 + 1, Vec::new());
-    let mut pending = FuturesUnordered::from_iter(all.into_iter().map(ask));
-    while let Some((voter, has_replied)) = pending.next().await {
-        needed -= usize::from(has_replied);
-        if needed == 0 {
-            return Ok(());
-        }
-        unreachable.extend((!has_replied).then_some(voter));
-    }
-    unreachable.sort();
     let message = format!("{} does not reach the majority of the volume {name}", agent.facts.name);
     let complaint = Complaint::new("no_majority", message)
         .because(format!(

@@ -58,7 +58,11 @@ impl VolumeManager {
         if name.1.len() > volumes::NAME_BYTES_MAX {
             return Err(ServiceError::invalid(volumes::invalid_name()));
         }
-        let Some(volume) = self.find_volume(&name).await? else { return Ok(name) };
+        let Some(volume) = self.find_volume(&name).await? else {
+            return crate::peer::majority::confirm_new_volume(&self.agent, &name)
+                .await
+                .map(|()| name);
+        };
         let complaint =
             Complaint::new("name_taken", format!("volume {} exists", volume.reference()))
                 .hint("choose another name, or overwrite its data with `volume import --replace`");

@@ -2,9 +2,10 @@
 
 use gossip_core::id::NodeId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, reference};
-use starling_api::volumes::CopyRole;
+use starling_api::volumes::{CopyRole, CopyView};
 use starling_core::Core;
 use starling_core::problems::{Code, Condition, PLANNED_WORK};
+use starling_core::promise::HEALED_WITHIN;
 use starling_core::view::mirror_views::MirrorState;
 
 use super::VolumeManager;
@@ -76,6 +77,20 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
                 nodes.join(", ")
             );
             all.push(of(Code::VolumeSplit, warning));
+        }
+        let is_in_use = |copy: &&CopyView| {
+            copy.state == CopyRole::Diverged
+                && volume.replication.is_none()
+                && !volume.copies.iter().any(|own| own.node_id == copy.node_id && own.is_needed())
+                && core.is_volume_used_on((&volume.namespace, &volume.name), copy.node_id)
+        };
+        for CopyView { node, .. } in volume.copies.iter().filter(is_in_use) {
+            let warning = format!(
+                "a task on {node} uses a diverged copy of volume {name}, which other tasks and \
+                 backups do not see; stop it, save the copy with `starling volume export {name} \
+                 --node {node}`, and delete it with `starling volume rm {name} --node {node}`"
+            );
+            all.push(of(Code::VolumeSplit, warning).after(HEALED_WITHIN));
         }
     }
     all

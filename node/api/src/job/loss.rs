@@ -12,12 +12,14 @@ options! {
     pub struct LossOptions {
         /// What to do when a node is lost: replace starts its replicas elsewhere, with empty
         /// volumes; wait never moves them; never-twice moves those without volumes once they have
-        /// stopped [default: replicas with volumes wait, others are replaced]
+        /// stopped [default: single batch tasks and replicas with volumes wait, others are
+        /// replaced]
         on_loss: Option<OnLoss> = on_loss,
         /// Which of two replicas stays after a partition [default: original]
         heal: Option<String> = one_of(&["replacement", "original"]),
         /// When to rerun a lost batch task: on-loss, at most N times, or never, which waits for an
-        /// unreachable node. A task with no reruns left fails with exit code 125 [default: on-loss]
+        /// unreachable node. A task with no reruns left fails with exit code 125
+        /// [default: on-loss, but a single task waits for an unreachable node]
         rerun: Option<Reruns> = rerun,
         /// Reschedule a failing task up to N times, on another node if possible: a batch task after
         /// its restarts, a replica after three consecutive failures [default: 0]
@@ -35,6 +37,7 @@ impl LossOptions {
         let usual = if spec.runs_once() { OnLoss::Wait } else { OnLoss::Replace };
         spec.on_loss = self.on_loss.unwrap_or(usual);
         spec.abandons_volumes = self.on_loss == Some(OnLoss::Replace);
+        spec.heals = matches!(self.rerun, Some(Reruns(None)));
         spec.reschedules = self.reschedule.and_then(NonZeroU32::new);
         let policy = |it| if it == "original" { Heal::Original } else { Heal::Replacement };
         spec.heal = self.heal.as_deref().map(policy);

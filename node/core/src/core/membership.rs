@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// That is over once half of the others have told it of their jobs, and none of those lacks a word.
-    pub(super) fn tick_restored(&mut self) {
+    pub(super) fn tick_restored(&mut self, now: Now) {
         self.cluster.finish_recall(&mut self.outbox);
         let Some(restored) = self.cluster.restored().filter(|_| self.cluster.twin().is_none())
         else {
@@ -102,6 +102,9 @@ impl Core {
                 job_status::is_over(&self.cluster, it) || self.leases.is_taken_in(&self.cluster, it)
             })
         {
+            if met == 0 {
+                crate::jobs::cron::skip_due_runs(&self.cluster, now, &mut self.outbox);
+            }
             self.cluster.finish_restore();
         }
     }

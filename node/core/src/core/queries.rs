@@ -164,6 +164,17 @@ impl Core {
         self.leases.relying_on(&self.cluster, node)
     }
 
+    /// This node and all other members.
+    pub fn members(&self) -> BTreeSet<NodeId> {
+        self.cluster.members()
+    }
+
+    /// Whether a task on a reachable node mounts the volume.
+    pub fn is_volume_used_on(&self, (namespace, name): (&str, &str), node: NodeId) -> bool {
+        let volume = crate::policy::volumes::copies::Volume::find(&self.cluster, namespace, name);
+        volume.users_on(node).next().is_some()
+    }
+
     /// Whether this node came from a backup, and has yet to be taken in.
     pub fn is_restored(&self) -> bool {
         self.cluster.is_restored()

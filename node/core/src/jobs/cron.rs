@@ -19,16 +19,17 @@ use gossip_core::id::JobId;
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::moment::WallTime;
 use gossip_core::rendezvous;
+use gossip_core::schedule::Schedule;
 use gossip_core::schedule::run_history::RunHistory;
 use gossip_core::slot::Generation;
-use gossip_core::spec::{JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, JobSpec, OnLoss};
 
 use super::requests;
 use crate::cluster::Cluster;
 use crate::effect::{Effect, Now};
 use crate::event::What;
 use crate::outbox::{Change, Outbox};
-use crate::policy::{dependencies, feasibility, job_status, placer};
+use crate::policy::{dependencies, feasibility, job_status, once, placer};
 use crate::view::View;
 
 /// After so long the next in a job's order steps in.
@@ -64,20 +65,24 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
     let Some(schedule) = &spec.schedule else { return };
     let next = schedule.next(now.wall).map(|next| next.0.saturating_sub(now.wall.0));
     let mut again = next.map_or(LOOK_AGAIN, Duration::from_millis).min(LOOK_AGAIN);
-    let origin = view.cluster.state().restore_origin();
-    if let Some(due) =
-        schedule.last(now.wall).filter(|due| origin.is_none_or(|origin| origin.owns_run(*due)))
-    {
+    let is_in_time = |due: &WallTime| {
+        let late_s = now.wall.0.saturating_sub(due.0) / 1000;
+        spec.start_deadline_s.is_none_or(|deadline| late_s <= deadline)
+    };
+    if let Some(due) = due_times(view.cluster, schedule, now.wall).next().filter(is_in_time) {
         let run = JobId::of_run(job, due);
         if view.cluster.state().job(&run).is_none() && !view.scheduler.drives().contains_key(&run) {
             let is_void = |run: &JobId| {
-                job_status::is_over(view.cluster, run) || is_outdated(view, run, spec)
+                spec.replaces_runs
+                    || job_status::is_over(view.cluster, run)
+                    || is_outdated(view, run, spec)
+                    || is_stranded(view.cluster, run)
             };
             let active_max =
                 if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
             let is_known = |run: &JobId| view.cluster.state().job(run).is_some();
             if begins(view.cluster, now, job, due)
-                && (!forbids_retries(spec) || is_deciding_side(view.cluster))
+                && (!once::needs_side(spec) || once::is_deciding_side(view.cluster))
                 && runs_of(view.cluster, job).filter(|(_, run)| !is_void(run)).count() < active_max
                 && !(RunHistory { job: *job, schedule, is_known }).implies(due)
             {
@@ -95,6 +100,38 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
     out.look_again(*job, now.moment + again);
 }
 
+/// The times at which the schedule was due in this cluster, the latest first.
+pub(crate) fn due_times<'a>(
+    cluster: &'a Cluster,
+    schedule: &'a Schedule,
+    now: WallTime,
+) -> impl Iterator<Item = WallTime> + 'a {
+    let origin = cluster.state().restore_origin();
+    schedule.past(now).take_while(move |due| origin.is_none_or(|origin| origin.owns_run(*due)))
+}
+
+/// Whether a run is awaited on an unreachable node. Later runs go on, unless they need its files.
+fn is_stranded(cluster: &Cluster, run: &JobId) -> bool {
+    cluster.state().spec_of(run).is_some_and(|(_, spec)| {
+        !spec.groups.iter().any(GroupSpec::keeps_files)
+            && spec.slots(run).take(1).any(|slot| once::awaited_node(cluster, &slot).is_some())
+    })
+}
+
+/// Marks the last due run of each schedule as done. A restored node that has no peer cannot learn
+/// whether it ran after the backup.
+pub(crate) fn skip_due_runs(cluster: &Cluster, now: Now, out: &mut Outbox) {
+    let state = cluster.state();
+    let last_run = |(job, _): (&JobId, _)| {
+        Some(JobId::of_run(job, state.spec_of(job)?.1.schedule.as_ref()?.last(now.wall)?))
+    };
+    let unknown = state.relevant_jobs().filter_map(last_run).filter(|run| state.job(run).is_none());
+    let entries: Vec<_> = unknown.map(|job| Entry::Edit { job, edit: Edit::Remove }).collect();
+    if !entries.is_empty() {
+        out.append(entries);
+    }
+}
+
 /// Whether it is a CronJob with a `backoffLimit` of 0. Only its runs wait for a lost node, so that
 /// the schedule depends on no single one.
 fn forbids_retries(spec: &JobSpec) -> bool {
@@ -106,13 +143,6 @@ fn forbids_retries(spec: &JobSpec) -> bool {
         && tasks.all(|task| task.restart.is_none())
 }
 
-/// True on at most one side of a partition: the larger one, or of two halves that with the lowest id.
-fn is_deciding_side(cluster: &Cluster) -> bool {
-    let alive = cluster.alive();
-    let gone: Vec<_> = cluster.others().filter(|node| !alive.contains(node)).collect();
-    alive.len() > gone.len() || (alive.len() == gone.len() && alive.first() < gone.iter().min())
-}
-
 /// Whether this node is to begin now what was due then.
 fn begins(cluster: &Cluster, now: Now, job: &JobId, due: WallTime) -> bool {
     let rank = rendezvous::rank(job.as_bytes(), &cluster.me(), &cluster.alive()) as u64;
@@ -120,6 +150,7 @@ fn begins(cluster: &Cluster, now: Now, job: &JobId, due: WallTime) -> bool {
         && !cluster.liveness().is_isolated();
     let is_able = cluster.hindrance().is_none()
         && cluster.clock_is_off().is_none()
+        && !cluster.is_restored()
         && has_caught_up(cluster, now);
     // Whoever begins a run places it, and no witness would keep a second one from doing so.
     let is_single = placer::waits_for_lost(cluster, job);
@@ -179,7 +210,12 @@ fn begin_run(
     let old = over.len().saturating_sub(RUNS_KEPT - 1).min(REMOVED_MAX);
     let mut entries =
         requests::go_to(cluster, now, run, Generation { counter: 1, spec: hash }, blob, out);
-    entries.extend(call_off_runs(cluster, job));
+    if spec.replaces_runs {
+        let active = runs_of(cluster, job).filter(|(_, run)| !job_status::is_over(cluster, run));
+        entries.extend(active.map(|(_, job)| Entry::Edit { job, edit: Edit::Stop }));
+    } else {
+        entries.extend(call_off_runs(cluster, job));
+    }
     let removed = over.into_iter().take(old);
     entries.extend(removed.map(|(_, job)| Entry::Edit { job, edit: Edit::Remove }));
     out.push(Effect::Tell(What::JobSubmitted { job: run, name: spec.name.clone() }));

@@ -1,7 +1,5 @@
 //! Which node may place a job with `on-loss wait`.
 
-use std::collections::BTreeSet;
-
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::rendezvous;
 use gossip_core::spec::OnLoss;
@@ -21,7 +19,7 @@ pub(crate) fn waits_for_lost(cluster: &Cluster, job: &JobId) -> bool {
 pub(crate) fn placer(cluster: &Cluster, job: &JobId) -> Option<NodeId> {
     cluster.state().job(job)?;
     let taker = first_taker(cluster, job);
-    let members: BTreeSet<_> = cluster.others().chain([cluster.me()]).collect();
+    let members = cluster.members();
     let heir = || members.iter().find(|it| rendezvous::rank(job.as_bytes(), it, &members) == 0);
     taker.filter(|taker| members.contains(taker)).or_else(heir).copied()
 }

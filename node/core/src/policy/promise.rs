@@ -71,6 +71,9 @@ impl Promise {
             // There is one on each node, and none for two.
             _ if spec.global => (None, None),
             _ if spec.groups.iter().all(|group| group.path_pin().is_some()) => (None, None),
+            _ if spec.is_declared_once() && !spec.groups.iter().any(GroupSpec::writes_volumes) => {
+                (None, None)
+            }
             OnLoss::Wait => (None, None),
             OnLoss::NeverTwice => (Some(LEASE_FOR + MARGIN * 2 + MOVED_WITHIN), None),
             OnLoss::Replace => (Some(settings.lost_after() + MOVED_WITHIN), Some(overlap)),
@@ -138,6 +141,10 @@ impl Promise {
             _ if spec.global => "its replica returns with the node".to_owned(),
             None if spec.runs_once() => {
                 "its tasks wait until it is back or removed, and fail if they did not survive"
+                    .into()
+            }
+            None if spec.kind == JobKind::Batch && spec.is_declared_once() => {
+                "its task waits until it is back or removed (`--rerun on-loss` reruns it elsewhere)"
                     .into()
             }
             None => "its replicas wait until it is back or removed".to_owned(),

@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::LOST_AFTER;
 use crate::effect::{Dice, Effect, Now};
 use crate::outbox::Outbox;
-use crate::policy::{feasibility, job_status, network, placer, quota, sizing, volumes};
+use crate::policy::{feasibility, job_status, network, once, placer, quota, sizing, volumes};
 use crate::view::View;
 
 use crate::policy::volumes::creation;
@@ -97,6 +97,9 @@ impl Scheduler {
                 doubted.entry(slot.index).or_default().extend(informants);
             }
         }
+        // The slots of one call share their run and their volumes.
+        let is_contested = once::is_contested(cx.cluster, spec, &lot[0]);
+        let contested = indices.iter().copied().filter(|_| is_contested).collect();
         let sharing = spec
             .group(&group)
             .map(|group| sharing(cx.cluster, job, group, &indices))
@@ -119,6 +122,8 @@ impl Scheduler {
             homebound,
             excluded,
             doubted,
+            contested,
+            members: if is_contested { cx.cluster.members() } else { BTreeSet::new() },
             sharing,
         };
         let mut steps = Vec::new();
@@ -141,7 +146,10 @@ impl Scheduler {
     /// Where a job has just come, and nothing but prices says who is to have it.
     fn hurry(&self, view: View<'_>, now: Now, lot: &Lot, spec: &JobSpec) -> Option<Hurry> {
         let until = self.drives.get(&lot.job)?.hurries_until.filter(|until| now.moment < *until)?;
-        let is_plain = lot.homes.is_empty() && lot.doubted.is_empty() && !lot.all_or_none;
+        let is_plain = lot.homes.is_empty()
+            && lot.doubted.is_empty()
+            && lot.contested.is_empty()
+            && !lot.all_or_none;
         let is_told_by_adverts = |it: &&GroupSpec| {
             it.spread.is_empty() && !it.has_affinity() && it.volumes().next().is_none()
         };

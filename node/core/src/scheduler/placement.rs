@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::LOST_AFTER;
 use crate::effect::{Dice, Effect, Now};
 use crate::outbox::Outbox;
-use crate::policy::{dependencies, feasibility, job_status, network, placer, replacement};
+use crate::policy::{dependencies, feasibility, job_status, network, once, placer, replacement};
 use crate::view::View;
 use crate::worker::allocations::{drain, shared_network};
 use crate::worker::footprint::Footprint;
@@ -239,6 +239,7 @@ impl Scheduler {
         let mut lacks_capacity = false;
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
+                && once::awaited_node(cx.cluster, slot).is_none()
                 && (!cx.allocations.is_claimed(cx.cluster, slot, only, counts)
                     || (starts_first
                         && !roll.goes_first(slot)

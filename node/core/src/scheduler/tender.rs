@@ -20,6 +20,7 @@ use gossip_core::round::Round;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
 use crate::event::What;
+use crate::policy::once;
 use crate::scheduler::fast_path::{Hurry, Next};
 use crate::scheduler::spread::Sharing;
 
@@ -58,6 +59,10 @@ pub struct Lot {
     /// Who may have which of them, where that must never be doubled: it is given to nobody unless
     /// they answer.
     pub doubted: BTreeMap<u32, BTreeSet<NodeId>>,
+    /// These are given to nobody unless the deciding side of `members` answers.
+    pub contested: BTreeSet<u32>,
+    /// All nodes of the cluster.
+    pub members: BTreeSet<NodeId>,
     /// Where its other copies are, if they are to be spread.
     pub sharing: Sharing,
     /// Nobody gets any unless all are taken.
@@ -422,7 +427,9 @@ impl Tender {
             answers.get(node).is_some_and(|answer| !outdated(answer))
         };
         let doubted = self.lot.doubted.iter().filter(|(_, nodes)| !nodes.iter().all(says));
-        doubted.map(|(index, _)| *index).collect()
+        let is_decided = once::is_deciding(&self.lot.members, says);
+        let contested = self.lot.contested.iter().filter(|_| !is_decided);
+        doubted.map(|(index, _)| index).chain(contested).copied().collect()
     }
 
     /// The best claim that was reported for each called slot.

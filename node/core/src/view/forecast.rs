@@ -126,6 +126,8 @@ impl View<'_> {
             homebound: [].into(),
             excluded: [].into(),
             doubted: BTreeMap::new(),
+            contested: Default::default(),
+            members: Default::default(),
             sharing: auction::sharing(self.cluster, &question.job, group, &[]),
             all_or_none: question.spec.gang,
             heeds_older: false,

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 use crate::policy::{
-    affinity, eligibility, feasibility, job_status, placer, priority, sizing, standby, volumes,
+    affinity, eligibility, feasibility, job_status, once, placer, priority, sizing, standby,
+    volumes,
 };
 use crate::worker::footprint::{Footprint, Ground};
 
@@ -324,6 +325,17 @@ impl<'a> Loss<'a> {
             return Err(Obstacle::new(
                 reason,
                 task.fix("give it another restart policy or --on-loss"),
+            ));
+        }
+        let is_planned_copy = |(name, _)| {
+            self.planned.replicated.contains(&format!("{}/{name}", task.spec.namespace))
+        };
+        if once::is_awaited(self.view.cluster, task.spec)
+            && !task.group.volumes().any(is_planned_copy)
+        {
+            return Err(Obstacle::new(
+                "it waits for its node, so that it never runs twice",
+                task.fix("run it with --rerun on-loss"),
             ));
         }
         Ok(())

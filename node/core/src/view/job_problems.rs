@@ -70,6 +70,9 @@ impl View<'_> {
                 JobKind::Service => {
                     all.extend(spec.slots(job).filter_map(|slot| self.open_slot(spec, &slot)));
                 }
+                JobKind::Batch if spec.schedule.is_some() => {
+                    all.extend(self.missed_run(now, job, spec));
+                }
                 JobKind::Batch if claimed.contains(job) => {}
                 JobKind::Batch if !job_status::is_over(self.cluster, job) => {
                     all.extend(self.waiting_batch(job, spec));

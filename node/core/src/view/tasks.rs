@@ -9,7 +9,7 @@ use gossip_core::spec::JobKind;
 use super::{Ended, TaskState, TaskView, View};
 use crate::policy::rollout::does_the_same;
 use crate::policy::volumes::host_paths;
-use crate::policy::{dependencies, network, placer, volumes};
+use crate::policy::{dependencies, network, once, placer, volumes};
 
 impl View<'_> {
     /// For whom an open slot waits, where that keeps it from being placed.
@@ -27,6 +27,18 @@ impl View<'_> {
             .filter(|_| !placer::leaves_placing(self.cluster, &slot.job))
         {
             return Some(doubt);
+        }
+        if let Some(node) = once::awaited_node(self.cluster, slot) {
+            return Some(format!("may still be running on {}", self.cluster.node_name(&node)));
+        }
+        if let Some((_, spec)) = self.cluster.state().spec_of(&slot.job)
+            && let Some(why) = once::lacks_side(self.cluster)
+            && once::is_contested(self.cluster, spec, slot)
+        {
+            let volume = once::new_volume(self.cluster, spec, slot);
+            let what =
+                volume.map_or("start this run".to_owned(), |name| format!("create volume {name}"));
+            return Some(format!("cannot {what}: {why}"));
         }
         if !placer::waits_for_lost(self.cluster, &slot.job) {
             let starts_together =

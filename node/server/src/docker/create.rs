@@ -133,6 +133,11 @@ pub(crate) fn job(
     for group in spec.groups.iter_mut().filter(|_| record.prefers_node) {
         group.prefers = record.node.parse().ok();
     }
+    // Docker Compose has a container for each replica.
+    spec.heals = spec
+        .labels
+        .get(starling_api::file::project::NUMBER_LABEL)
+        .is_some_and(|number| number != "1");
     if spec.kind == gossip_core::spec::JobKind::Batch {
         let has_policy = spec.tasks_mut().any(|it| it.restart.is_some());
         spec.on_loss = gossip_core::spec::OnLoss::Wait;

@@ -86,6 +86,8 @@ fn call(nodes: u32, slots: u32) -> Option<Duration> {
         homes: Default::default(),
         homebound: [].into(),
         doubted: Default::default(),
+        contested: Default::default(),
+        members: Default::default(),
         sharing: Default::default(),
         all_or_none: false,
         heeds_older: false,

@@ -171,6 +171,7 @@ mod tests {
         let task = TaskSpec { attached: true, has_image_volumes: true, ..TaskSpec::of(run) };
         let spec = JobSpec::of_task("db".into(), JobKind::Batch, 1, task);
         let mut spec = JobSpec { abandons_volumes: true, confined: true, priority: 7, ..spec };
+        (spec.heals, spec.replaces_runs, spec.start_deadline_s) = (true, true, Some(5));
         let (node, group) = (crate::id::NodeId::new([1; 32]), &mut spec.groups[0]);
         (group.prefers, group.host_grant) =
             (Some(node), Some(crate::container::HostGrant { node, fingerprint: id }));
@@ -182,7 +183,10 @@ mod tests {
 
         let mut older: JobSpec = codec::from_cbor(&blob).expect("readable");
         (older.abandons_volumes, older.confined) = (false, false);
-        older.unknown.extend(["abandons_volumes", "confined"].map(|it| (it.into(), true.into())));
+        (older.heals, older.replaces_runs, older.start_deadline_s) = (false, false, None);
+        let flags = ["abandons_volumes", "confined", "heals", "replaces_runs"];
+        older.unknown.extend(flags.map(|it| (it.into(), true.into())));
+        older.unknown.insert("start_deadline_s".into(), 5.into());
         let group = &mut older.groups[0];
         let read = |bytes: Result<Vec<u8>, _>| {
             codec::from_cbor(&bytes.expect("encoded")).expect("readable")

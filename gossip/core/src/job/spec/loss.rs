@@ -76,6 +76,28 @@ impl JobSpec {
         !self.global && !self.abandons_volumes && group.writes_volumes()
     }
 
+    /// Whether it is a single batch task, or a Compose service with no replicas or placement, and
+    /// nobody asked that it be replaced. Kubernetes has its own rules for retries.
+    pub fn is_declared_once(&self) -> bool {
+        let [group] = self.groups.as_slice() else { return false };
+        let is_single = match self.kind {
+            JobKind::Batch => self.reruns.is_none() && self.pod().is_none(),
+            JobKind::Service => group.prefers.is_some() && self.project_service().is_some(),
+        };
+        is_single
+            && group.count == 1
+            && self.on_loss == OnLoss::Replace
+            && !(self.heals || self.abandons_volumes || self.global || self.wants_failover())
+    }
+
+    /// Whether it has anonymous volumes that no node records: those of an array or a global service.
+    pub fn has_unrecorded_volumes(&self) -> bool {
+        self.groups.iter().any(|group| {
+            group.has_anonymous_volumes()
+                && (self.global || (self.kind == JobKind::Batch && group.count > 1))
+        })
+    }
+
     /// Whether it has volumes that are deleted with it: its images' or unnamed ones.
     pub fn has_anonymous_volumes(&self) -> bool {
         self.groups.iter().any(super::GroupSpec::has_anonymous_volumes)

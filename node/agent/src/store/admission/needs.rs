@@ -162,6 +162,9 @@ pub(super) fn of_job(spec: &JobSpec) -> Vec<Need> {
         gang: _,
         max_concurrent: _,
         abandons_volumes: _,
+        heals: _,
+        replaces_runs: _,
+        start_deadline_s: _,
         unknown: _,
     } = spec;
     let mut needs = Needs { namespace, all: vec![Need::Name(namespace.clone(), name.clone())] };

@@ -77,6 +77,10 @@ pub(super) fn job(
         && deployed.is_none_or(|old| old.spec.runs_once());
     let may_rerun =
         (keys.left["deploy"]["mode"] == "replicated-job" || site.copies > 1) && !forbids_retries;
+    let asks_to_heal = ["replicas", "placement"]
+        .iter()
+        .any(|key| !keys.left["deploy"][key].is_null() || !keys.left["x-starling"][key].is_null())
+        || !keys.left["scale"].is_null();
     let (project, mut extension) = (keys.project, keys.take("x-starling"));
     let (name, is_process) = (project.job_name(service), extension["exec"] == true);
     let docker_access =
@@ -165,6 +169,7 @@ pub(super) fn job(
     } else {
         job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
         placement::place(&mut job, spread, site);
+        job.spec.heals |= asks_to_heal && job.spec.kind == JobKind::Service && spread == Spread::No;
         job.spec
             .labels
             .extend((site.copies > 1).then(|| (FAILOVER_LABEL.to_owned(), "true".to_owned())));

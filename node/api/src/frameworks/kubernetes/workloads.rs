@@ -70,7 +70,6 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
                 "failedJobsHistoryLimit",
                 "startingDeadlineSeconds",
             ])?;
-            it.warn_of(&spec, &["startingDeadlineSeconds"])?;
             it.warn_of(&spec.get("jobTemplate")?.get("metadata")?, &["labels", "annotations"])?;
             for name in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
                 if spec.value[name].as_i64().is_some_and(|limit| !(1..=10).contains(&limit)) {
@@ -78,12 +77,6 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
                 }
             }
             it.overlaps = spec.value["concurrencyPolicy"] == "Allow";
-            if spec.value["concurrencyPolicy"] == "Replace" {
-                it.warn(
-                    &spec.get("concurrencyPolicy")?,
-                    "a run waits for the one before, as with Forbid",
-                );
-            }
             let field = spec.require("schedule")?;
             let schedule = field.as_text()?;
             // The job of a suspended CronJob has another schedule.
@@ -130,6 +123,10 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
             TEMPLATE_LABEL.to_owned(),
             super::uid_of(&template.value["metadata"].to_string()),
         );
+    }
+    if resource == Resource::CronJob {
+        done.spec.replaces_runs = spec.value["concurrencyPolicy"] == "Replace";
+        done.spec.start_deadline_s = spec.value["startingDeadlineSeconds"].as_u64();
     }
     done.spec.update.canaries = (spec.flag("paused")? == Some(true)).then_some(0);
     if done.spec.labels.contains_key(CONTAINER_LABEL) {

@@ -5,6 +5,7 @@ use gossip_core::schedule::Schedule;
 use gossip_core::spec::{JobKind, OnLoss};
 
 use crate::core::tests::*;
+use crate::problems::Code;
 use crate::view::JobState;
 
 /// Every ten seconds.
@@ -200,4 +201,96 @@ fn a_run_that_no_node_takes_goes_when_its_job_is_mended_or_stopped() {
             (true, is_mended.into())
         );
     }
+}
+
+/// The problems of the schedule, as the first live node sees them.
+fn missed(cluster: &Cluster) -> Vec<String> {
+    let at = (0..cluster.cores.len()).find(|at| !cluster.dead.contains(at)).expect("one lives");
+    let all = cluster.cores[at].view().job_conditions(cluster.clock().wall);
+    let missed = all.iter().filter(|found| found.problem().code == Code::ScheduledRunMissed);
+    missed.map(|found| found.problem().cause.clone()).collect()
+}
+
+fn scheduled(nodes: usize, spec: JobSpec) -> Cluster {
+    let mut cluster = Cluster::new(&vec![1000; nodes]);
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    cluster
+}
+
+#[test]
+fn exactly_one_side_of_every_partition_starts_a_run() {
+    // The second partition begins too late to be noticed before the run is due.
+    for (nodes, cut_at) in [(2, 100), (3, 100), (4, 100), (2, 9500), (3, 9500), (4, 9500)] {
+        for side in 1..1_usize << (nodes - 1) {
+            let started = |is_dead: &dyn Fn(usize) -> bool| {
+                let mut cluster = scheduled(nodes, each_ten());
+                cluster.run(cut_at);
+                cluster.dead.extend((0..nodes).filter(|at| is_dead(*at)));
+                cluster.run(19_500 - cut_at);
+                cluster.tasks.len()
+            };
+            let both = started(&|at| side >> at & 1 == 1) + started(&|at| side >> at & 1 == 0);
+            assert_eq!(both, 1, "{nodes} nodes, side {side:b}, at {cut_at}");
+        }
+    }
+}
+
+#[test]
+fn a_site_that_asks_for_it_runs_its_schedule_alone() {
+    for (abandons_volumes, tasks) in [(true, 1), (false, 0)] {
+        let mut cluster = scheduled(3, JobSpec { abandons_volumes, ..each_ten() });
+        cluster.dead.extend([1, 2]);
+        cluster.run(80_000);
+        assert_eq!((cluster.tasks.len(), missed(&cluster).len()), (tasks, 1 - tasks));
+    }
+}
+
+#[test]
+fn a_run_on_a_lost_node_is_not_repeated_and_later_runs_start() {
+    let mut cluster = scheduled(3, each_ten());
+    cluster.run(11_000);
+    let (host, first) = cluster.tasks.keys().next().cloned().expect("a run");
+    cluster.dead.push(host);
+    cluster.run(18_000);
+    assert_eq!(runs(&cluster), [10, 20]);
+    assert_eq!(cluster.tasks.keys().filter(|(_, id)| id.slot.job == first.slot.job).count(), 1);
+    assert_eq!(cluster.places().len(), 1);
+}
+
+#[test]
+fn a_hung_run_is_a_problem_until_the_next_one_starts() {
+    let mut cluster = scheduled(1, each_ten());
+    cluster.run(60_000);
+    assert_eq!(missed(&cluster).len(), 0);
+    cluster.run(10_000);
+    assert!(missed(&cluster)[0].contains("web-19700101-000010"));
+    end_all(&mut cluster);
+    cluster.run(1500);
+    assert_eq!(missed(&cluster).len(), 0);
+}
+
+#[test]
+fn a_clock_behind_the_creation_of_a_schedule_is_a_problem() {
+    let mut spec = each_ten();
+    spec.schedule.as_mut().expect("a schedule").since = WallTime(86_400_000);
+    let mut cluster = scheduled(1, spec);
+    cluster.run(15_000);
+    assert_eq!((runs(&cluster).len(), missed(&cluster).len()), (0, 1));
+}
+
+#[test]
+fn a_run_can_replace_the_one_before_it() {
+    let mut cluster = scheduled(2, JobSpec { replaces_runs: true, ..each_ten() });
+    cluster.run(35_000);
+    let tasks = Vec::from_iter(cluster.tasks.keys().map(|(_, id)| id.slot.job));
+    assert_eq!(tasks, [JobId::of_run(&job(), WallTime(30_000))]);
+}
+
+#[test]
+fn a_run_past_its_deadline_is_skipped() {
+    let mut cluster = scheduled(1, JobSpec { start_deadline_s: Some(3), ..each_ten() });
+    cluster.run(25_000);
+    end_all(&mut cluster);
+    cluster.run(6000);
+    assert_eq!(runs(&cluster), [10, 30]);
 }

@@ -4,5 +4,6 @@ mod affinity;
 mod constraints;
 mod dependencies;
 mod host_paths;
+mod once;
 mod quota;
 mod volumes;

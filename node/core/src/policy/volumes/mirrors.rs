@@ -97,6 +97,7 @@ pub(crate) fn is_fenced(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool
     let mut volumes = spec.group(&claim.slot.group).into_iter().flat_map(GroupSpec::volumes);
     volumes.any(|(name, _)| mounted_on(name).is_some_and(|holder| holder != *node))
         && !placer::waits_for_lost(cluster, job)
+        && !crate::policy::once::is_awaited(cluster, spec)
         && !job_status::is_leased(cluster, job)
 }
 

@@ -22,6 +22,8 @@ fn lot(indices: &[u32]) -> Lot {
         homebound: [].into(),
         excluded: [].into(),
         doubted: BTreeMap::new(),
+        contested: BTreeSet::new(),
+        members: BTreeSet::new(),
         sharing: Sharing::default(),
         all_or_none: false,
         heeds_older: false,

@@ -195,6 +195,7 @@ pub(crate) fn is_replaced_first(cluster: &Cluster, node: &NodeId, claim: &Claim)
         && service_of(cluster, &claim.slot).is_some_and(|(spec, group)| {
             group.count == 1
                 && spec.may_run_twice()
+                && !spec.is_declared_once()
                 && replacement::may_overlap(cluster, spec, claim)
         })
         && cluster.state().level() >= RETENTION

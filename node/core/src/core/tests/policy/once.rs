@@ -1,0 +1,77 @@
+//! Work that was declared once runs once.
+
+use gossip_core::spec::{FAILOVER_LABEL, PROJECT_LABEL, SERVICE_LABEL};
+
+use crate::core::tests::*;
+
+fn batch() -> JobSpec {
+    let mut spec = JobSpec { kind: JobKind::Batch, ..spec(100) };
+    spec.groups[0].count = 1;
+    spec
+}
+
+fn compose_service(cluster: &Cluster) -> JobSpec {
+    let mut spec = JobSpec { kind: JobKind::Service, ..batch() };
+    spec.labels.extend([PROJECT_LABEL, SERVICE_LABEL].map(|label| (label.into(), "shop".into())));
+    spec.groups[0].prefers = Some(cluster.logs[1].node);
+    spec
+}
+
+/// Runs the job on three nodes, and loses the node of one task. Returns that node.
+fn lose_task(cluster: &mut Cluster, spec: JobSpec) -> usize {
+    cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
+    cluster.run(1000);
+    let host = cluster.places()[0].0;
+    cluster.dead.push(host);
+    cluster.run(20_000);
+    host
+}
+
+#[test]
+fn only_a_task_that_was_declared_once_is_awaited() {
+    let service = compose_service(&Cluster::new(&[1000; 3]));
+    let (mut array, mut with_copies, mut native) = (batch(), service.clone(), service.clone());
+    array.groups[0].count = 2;
+    with_copies.labels.insert(FAILOVER_LABEL.into(), "true".into());
+    native.labels.clear();
+    for (case, spec, running) in [
+        ("batch", batch(), 0),
+        ("Compose", service.clone(), 0),
+        ("--rerun on-loss", JobSpec { heals: true, ..batch() }, 1),
+        ("--rerun 1", JobSpec { reruns: Some(1), ..batch() }, 1),
+        ("--on-loss replace", JobSpec { abandons_volumes: true, ..service.clone() }, 1),
+        ("replicas: 1", JobSpec { heals: true, ..service }, 1),
+        ("--copies", with_copies, 1),
+        ("native service", native, 1),
+        ("array", array, 2),
+    ] {
+        let mut cluster = Cluster::new(&[1000; 3]);
+        lose_task(&mut cluster, spec);
+        assert_eq!(cluster.places().len(), running, "{case}");
+    }
+}
+
+#[test]
+fn an_awaited_task_goes_on_when_its_node_returns() {
+    let mut cluster = Cluster::new(&[1000; 3]);
+    let host = lose_task(&mut cluster, batch());
+    cluster.mend();
+    cluster.run(20_000);
+    assert_eq!(cluster.places(), [(host, 1)]);
+}
+
+#[test]
+fn exactly_one_side_of_a_partition_creates_a_volume() {
+    for wait_ms in [0, 10_000] {
+        let created = |at: usize, dead: [usize; 2]| {
+            let mut cluster = Cluster::new(&[1000; 4]);
+            cluster.run(6000);
+            cluster.dead.extend(dead);
+            cluster.run(wait_ms);
+            cluster.ask(at, Ask::Submit { job: job(), spec: Box::new(keeping(true)) });
+            cluster.run(30_000);
+            cluster.places().len()
+        };
+        assert_eq!(created(0, [2, 3]) + created(2, [0, 1]), 1, "after {wait_ms} ms");
+    }
+}

@@ -1,0 +1,89 @@
+//! Work that was declared once runs once.
+//!
+//! Its task is awaited on a node that may still run it. What each side of a partition would create
+//! under one name, a scheduled run or a volume, is created only by the deciding side.
+
+use std::collections::BTreeSet;
+
+use gossip_core::id::{JobId, NodeId};
+use gossip_core::slot::SlotId;
+use gossip_core::spec::{JobKind, JobSpec, OnLoss};
+
+use super::volumes::copies::Volume;
+use crate::cluster::Cluster;
+
+/// True for at most one side of a partition: the larger one, or of two halves that with the lowest id.
+pub fn is_deciding(members: &BTreeSet<NodeId>, is_on_side: impl Fn(&NodeId) -> bool) -> bool {
+    let side = members.iter().filter(|node| is_on_side(node)).count();
+    2 * side > members.len()
+        || (2 * side == members.len() && members.first().is_some_and(is_on_side))
+}
+
+pub(crate) fn is_deciding_side(cluster: &Cluster) -> bool {
+    let alive = cluster.alive();
+    is_deciding(&cluster.members(), |node| alive.contains(node))
+}
+
+/// Why this node is not on the deciding side, and what to do about it.
+pub(crate) fn lacks_side(cluster: &Cluster) -> Option<String> {
+    let alive = cluster.alive();
+    let gone = cluster.others().filter(|node| !alive.contains(node));
+    let names: Vec<_> = gone.map(|node| cluster.node_name(&node)).collect();
+    (!is_deciding_side(cluster)).then(|| {
+        format!(
+            "too few nodes are reachable; start {}, or run `starling node rm --force` on those that \
+             are gone for good",
+            names.join(", ")
+        )
+    })
+}
+
+/// Whether the job's task is not replaced while it may still run. A service follows a replicated volume.
+pub(crate) fn is_awaited(cluster: &Cluster, spec: &JobSpec) -> bool {
+    let is_replicated = |(name, _)| cluster.state().mirror_named(&spec.namespace, name).is_some();
+    let mut volumes = spec.groups.iter().flat_map(|group| group.volumes());
+    spec.is_declared_once() && (spec.kind == JobKind::Batch || !volumes.any(is_replicated))
+}
+
+/// The unreachable or hung node that may still run the slot, in its job or in one that it continues.
+pub(crate) fn awaited_node(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
+    let state = cluster.state();
+    state.spec_of(&slot.job).filter(|(_, spec)| is_awaited(cluster, spec))?;
+    state.lineage(&slot.job).into_iter().find_map(|job| {
+        let slot = SlotId { job, ..slot.clone() };
+        let mut nodes = state.claims(&slot).map(|(node, _)| *node);
+        nodes.find(|node| {
+            !state.is_out(node) && (cluster.is_lost(node) || cluster.has_failed_disk(node))
+        })
+    })
+}
+
+/// Whether only the deciding side starts the schedule's runs. The other policies have one placer or a lease.
+pub(crate) fn needs_side(schedule: &JobSpec) -> bool {
+    schedule.on_loss == OnLoss::Replace && !schedule.abandons_volumes
+}
+
+/// Whether the other side of a partition would create the same run or volume for this slot.
+pub(crate) fn is_contested(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> bool {
+    let is_scheduled = spec.run_of.is_some_and(|of| {
+        JobId::of_run(&of.job, of.due) == slot.job
+            && cluster.state().spec_of(&of.job).is_some_and(|(_, schedule)| needs_side(schedule))
+    });
+    is_scheduled || new_volume(cluster, spec, slot).is_some()
+}
+
+/// A named volume that the slot's task would create.
+pub(crate) fn new_volume<'a>(
+    cluster: &Cluster,
+    spec: &'a JobSpec,
+    slot: &SlotId,
+) -> Option<&'a str> {
+    let group = spec.group(&slot.group).filter(|_| !spec.global && !spec.abandons_volumes)?;
+    let name = group.volumes().map(|(name, _)| name).find(|name| {
+        let volume = Volume::find(cluster, &spec.namespace, name);
+        !volume.is_cache() && volume.mirror.is_none() && volume.live().next().is_none()
+    })?;
+    // An older agent states no copies.
+    let (generation, _) = cluster.state().spec_of(&slot.job)?;
+    super::volumes::creation::starts_empty(cluster, slot, &generation).then_some(name)
+}
