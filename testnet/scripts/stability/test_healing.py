@@ -123,7 +123,7 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
         return workload("Job", pods, backoffLimit=0)
 
     with placing_on(cluster, n3):
-        submit(n1, "report", idle(1001))
+        submit(n1, "report", idle(1001), "--rerun=on-loss")
         schedule = {
             "schedule": "* * * * *",
             "concurrencyPolicy": "Forbid",
