@@ -312,7 +312,7 @@ fn nobody_waits_for_a_stopped_job_because_of_a_lost_host() {
     until("two run", || hosts[0].running("web") == 2);
     hosts[1].kill_all();
     // There is no other disk to have it on.
-    assert_eq!(hosts[0].run(&["stop", "web"]).code, 3);
+    assert_eq!(hosts[0].run(&["stop", "-d", "web"]).code, 3);
     let mut follower = hosts[0].command(&["logs", "-f", "web"]).spawn().expect("follows");
     let waited = hosts[0].run(&["wait", "--timeout", "30s", "web"]);
     assert_eq!(waited.code, 143, "{waited:?}");
@@ -322,6 +322,10 @@ fn nobody_waits_for_a_stopped_job_because_of_a_lost_host() {
         ended.is_some()
     });
     assert!(ended.is_some_and(|status| status.success()));
+    for verb in ["stop", "rm", "rm", "stop"] {
+        let failed = hosts[0].run(&["--json", verb, "--ack=local", "web"]);
+        assert!(failed.code == 1 && failed.err.contains("may_still_run"), "{verb}: {failed:?}");
+    }
 }
 
 #[test]

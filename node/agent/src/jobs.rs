@@ -13,6 +13,7 @@ pub(crate) mod owners;
 pub(crate) mod spot;
 pub(crate) mod stage;
 pub(crate) mod tasks;
+mod unreachable;
 mod why;
 
 use std::collections::BTreeMap;

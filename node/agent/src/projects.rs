@@ -328,7 +328,7 @@ impl Projects {
         for (step, notices, running) in ready {
             if let Some(job) = running {
                 self.jobs
-                    .stop_job(principal, StopQuery { wait: true }, job.to_string(), ack)
+                    .stop_job(principal, StopQuery { wait: Some(true) }, job.to_string(), ack)
                     .await?;
             }
             let item = match report.blocked(&step.spec) {

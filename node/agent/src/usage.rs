@@ -8,6 +8,7 @@ mod documents;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_core::container::MountSpec;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::object::ObjectName;
@@ -17,6 +18,7 @@ use gossip_core::spec::{JobKind, JobSpec, PROJECT_LABEL};
 use gossip_core::state::State;
 use gossip_core::volume::{anonymous_owner, mount_name};
 use serde::{Deserialize, Serialize};
+use starling_api::file::project::{holds_volumes, inherited_volumes};
 use starling_api::text::few;
 use starling_api::types::Complaint;
 
@@ -151,6 +153,11 @@ impl Usage {
             containers.name_after(spec);
             projects.extend(spec.labels.get(PROJECT_LABEL).map(|name| (&spec.namespace, name)));
             let kind = if is_over { UserKind::EndedJob } else { UserKind::ActiveJob };
+            if is_over && let Some(held) = held_volumes(reader, job, spec) {
+                let authors = state.authors(job).copied().collect();
+                usage.add(&User { name: spec.reference(), kind, authors }, held);
+                continue;
+            }
             // Each side of a conflict may be the one that is chosen.
             for generation in intent.latest() {
                 let authors = state.authors(job).copied().collect();
@@ -281,6 +288,20 @@ impl Usage {
         let complaint = Complaint::new("in_use", format!("{shown} is in use"));
         Err(ServiceError::conflict(complaint.because(format!("used by {names}")).hint(hint)))
     }
+}
+
+/// What a removed Compose service still uses. Its job stays only for its anonymous volumes.
+fn held_volumes(reader: Reader<'_>, job: &JobId, spec: &JobSpec) -> Option<Vec<Item>> {
+    let (project, _) = spec.project_service().filter(|_| holds_volumes(spec))?;
+    let removed = reader.project(&spec.namespace, project).removed;
+    let count = spec.groups.first()?.count.max(1);
+    (1..=count).all(|index| removed.contains(&(*job, index))).then(|| {
+        let inherited = inherited_volumes(spec).filter_map(|mount| match mount {
+            MountSpec::Volume { name, .. } => Some(Item::volume(&spec.namespace, name)),
+            _ => None,
+        });
+        inherited.chain([Item::Storage(spec.origin().unwrap_or(*job))]).collect()
+    })
 }
 
 fn volumes(spec: &JobSpec) -> impl Iterator<Item = Item> {

@@ -41,16 +41,16 @@ pub struct WaitQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub struct StopQuery {
-    /// Answer only after the tasks have ended.
-    #[serde(default)]
-    pub wait: bool,
+    /// Answer only after the tasks have ended. Unless this is `false`, the request is stored and
+    /// fails with `may_still_run` if a task is on an unreachable node.
+    pub wait: Option<bool>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub struct RemoveQuery {
-    /// How long to wait until no member has a task of it any more.
-    #[serde(default)]
-    pub wait_s: u64,
+    /// How long to wait until no member has a task of it any more. Unless this is 0, the request is
+    /// stored and fails with `may_still_run` if a task is on an unreachable node.
+    pub wait_s: Option<u64>,
     /// Also delete its anonymous volumes.
     #[serde(default)]
     pub volumes: bool,

@@ -230,7 +230,7 @@ def test_saved_path_does_not_replace_that_of_the_new_node(cluster, repository):
     expect_error(new, "no_backup", *command)
 
     # Each node has its own data of a global job, so that alone is no loss.
-    new.cli("rm", "--force", "--ack=local", "reader")
+    new.cli("rm", "--detach", "--ack=local", "reader")
     (notice,) = new.json(*command)["notices"]
     assert {backup, str(logs)} <= set(shlex.split(notice.split("`")[1]))
     # The removal of a node may restart another replica, which then repeats its row.

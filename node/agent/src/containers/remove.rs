@@ -7,7 +7,7 @@ use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
 
 use super::stop::{KILLED_WITHIN, SIGKILL};
-use super::{Container, Containers, Locked, conflict};
+use super::{Container, Containers, Locked, StopOptions, conflict};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::jobs::{lifecycle, owners};
@@ -22,6 +22,25 @@ pub struct RemoveOptions {
 }
 
 impl Containers {
+    /// A container that may still run on an unreachable node is only stopped. As under Docker it stays
+    /// listed, because `docker rm -f` reports a missing container as removed.
+    pub(crate) async fn remove_confirmed(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        options: RemoveOptions,
+    ) -> Result<(), ServiceError> {
+        if let Err(error) = self.confirm_ended(container).await {
+            if options.force {
+                let kill = StopOptions { signal: Some(SIGKILL), timeout: None };
+                self.stop_container(principal, container, kill).await?;
+            }
+            return Err(error);
+        }
+        self.remove_container(principal, container, options).await?;
+        self.confirm_ended(container).await
+    }
+
     pub(crate) async fn remove_container(
         &self,
         principal: &Principal,
@@ -85,7 +104,7 @@ impl Containers {
                 .remove_job(
                     principal,
                     id.to_string(),
-                    RemoveQuery { wait_s: 0, volumes: with_volumes },
+                    RemoveQuery { wait_s: Some(0), volumes: with_volumes },
                     Ack::Local,
                 )
                 .await
@@ -150,7 +169,7 @@ impl Containers {
                 .remove_job(
                     principal,
                     job.to_string(),
-                    RemoveQuery { wait_s: 0, volumes: with_volumes },
+                    RemoveQuery { wait_s: Some(0), volumes: with_volumes },
                     Ack::Local,
                 )
                 .await?;

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::{Container, Containers, conflict};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
+use crate::jobs::lifecycle::wait_until_stopped;
 
 pub(super) const KILLED_WITHIN: Duration = Duration::from_secs(30);
 pub(super) const SIGKILL: i32 = 9;
@@ -53,6 +54,14 @@ impl Containers {
         self.end_on_request(principal, job).await.map(|()| true)
     }
 
+    /// Fails if the container may still run on an unreachable node.
+    pub(crate) async fn confirm_ended(&self, container: &Container) -> Result<(), ServiceError> {
+        match container.own_job() {
+            Ok(Some(job)) => self.jobs.confirm_job_ended(job).await,
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
     /// The exit code of a signalled process looks like a failure. Stopping its job records that the
     /// end was requested, so that it is not listed as a problem.
     pub(crate) async fn end_on_request(
@@ -70,7 +79,7 @@ impl Containers {
         if self.agent.store.look(has_failed).await? {
             let stop = self.jobs.stop_job(
                 principal,
-                StopQuery { wait: false },
+                StopQuery { wait: Some(false) },
                 job.to_string(),
                 Ack::Local,
             );
@@ -109,6 +118,20 @@ impl Containers {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Like `kill_container`, but a kill fails while the container may still run.
+    pub(crate) async fn kill_confirmed(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        signal: Option<i32>,
+    ) -> Result<(), ServiceError> {
+        self.kill_container(principal, container, signal).await?;
+        if signal.is_none_or(|signal| signal == SIGKILL) && container.is_whole_job() {
+            self.confirm_ended(container).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn pause_container(
@@ -184,8 +207,9 @@ impl Containers {
             .await?
         {
             self.jobs
-                .stop_job(principal, StopQuery { wait: true }, job.to_string(), Ack::Local)
+                .stop_job(principal, StopQuery { wait: Some(false) }, job.to_string(), Ack::Local)
                 .await?;
+            wait_until_stopped(&self.jobs, job).await?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::store::admission::Admission;
 use starling_api::access::Role;
 
 /// The fewest digits of an id that are taken for one.
-const ID_DIGITS_MIN: usize = 4;
+pub(super) const ID_DIGITS_MIN: usize = 4;
 
 /// A job, and a part of it where the reference had one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -43,22 +43,27 @@ impl JobManager {
         text: String,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        let job = find::job(self, (principal, Role::Deployer), &text).await?;
+        let job = self.find_to_end(principal, &text).await?;
         let mut commit = Commit::default();
         commit.edit(JobEdit::Stop(job));
         commit.operations.push(("stop_job", view(self, job).await?.reference()));
-        let mut accepted = self.agent.commit(principal, commit, ack).await?;
-        if wait {
+        let accepted = self.agent.commit(principal, commit, ack).await?;
+        if wait == Some(true) {
             wait_until_stopped(self, job).await?;
-            let tasks =
-                self.agent.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
-            let nodes: BTreeSet<_> =
-                tasks.iter().filter(|it| it.node.is_some()).map(|it| &it.node_name).collect();
-            accepted.notices.extend(nodes.iter().map(|node| {
-                format!("node {node} is unreachable; its tasks stop when it reconnects")
-            }));
+        }
+        if wait != Some(false) {
+            self.confirm_job_ended(job).await?;
         }
         Ok((Completion::Accepted, accepted))
+    }
+
+    /// A removed job is reported as missing only once its tasks have ended.
+    async fn find_to_end(&self, principal: &Principal, text: &str) -> Result<JobId, ServiceError> {
+        let found = find::job(self, (principal, Role::Deployer), text).await;
+        if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            self.confirm_removed_ended(principal, text).await?;
+        }
+        found
     }
 
     /// `POST /v1/jobs/{job}/start`: continues a job that is over with a new one of the same origin.
@@ -141,7 +146,7 @@ impl JobManager {
         RemoveQuery { wait_s, volumes }: RemoveQuery,
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        let job = find::job(self, (principal, Role::Deployer), &text).await?;
+        let job = self.find_to_end(principal, &text).await?;
         let kept = if volumes { Vec::new() } else { self.keep_volumes(principal, job).await? };
         let mut retries = Retries::default();
         let mut accepted = loop {
@@ -163,18 +168,11 @@ impl JobManager {
                 few(kept).join(", ")
             ));
         }
-        if wait_s > 0 {
-            let limit = Duration::from_secs(wait_s).min(GONE_WITHIN_MAX);
-            let left = left(self, job, limit).await?;
-            if !left.is_empty() {
-                let nodes: Vec<_> = left.into_iter().collect();
-                let notice = format!(
-                    "tasks of {} are still stopping on {}",
-                    accepted.name,
-                    nodes.join(", ")
-                );
-                accepted.notices.push(notice);
-            }
+        if let Some(seconds) = wait_s.filter(|seconds| *seconds > 0) {
+            wait_for_tasks(self, job, Duration::from_secs(seconds).min(GONE_WITHIN_MAX)).await?;
+        }
+        if wait_s != Some(0) {
+            self.confirm_job_ended(job).await?;
         }
         Ok((Completion::Accepted, accepted))
     }
@@ -220,7 +218,8 @@ fn has_disposable_volumes(spec: &JobSpec) -> bool {
         || tasks.any(|task| task.pod.is_some())
 }
 
-pub(super) async fn wait_until_stopped(
+/// Waits for the tasks on reachable nodes.
+pub(crate) async fn wait_until_stopped(
     manager: &JobManager,
     job: JobId,
 ) -> Result<(), ServiceError> {
@@ -228,7 +227,15 @@ pub(super) async fn wait_until_stopped(
         core.state().spec_of(&job)?.1.groups.iter().map(GroupSpec::grace_ms).max()
     };
     let grace = Duration::from_millis(manager.agent.store.look(grace).await?.unwrap_or(0));
-    let Some(node) = left(manager, job, grace + STOP_MARGIN).await?.pop_first() else {
+    wait_for_tasks(manager, job, grace + STOP_MARGIN).await
+}
+
+async fn wait_for_tasks(
+    manager: &JobManager,
+    job: JobId,
+    limit: Duration,
+) -> Result<(), ServiceError> {
+    let Some(node) = left(manager, job, limit).await?.pop_first() else {
         return Ok(());
     };
     let complaint = Complaint::new("timeout", "the job is still stopping")

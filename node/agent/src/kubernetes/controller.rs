@@ -230,7 +230,9 @@ async fn perform(kubernetes: &Kubernetes, namespace: &str, mut work: Work) -> Op
     let (agent, own) = (&kubernetes.agent, kubernetes.agent.own_principal());
     let mut note = |polls: Result<bool, ServiceError>| match polls {
         Ok(polls) => work.waits.extend(polls.then_some(POLL_INTERVAL)),
-        Err(error) if error.code() == "in_use" => work.waits.push(CLAIM_INTERVAL),
+        Err(error) if matches!(error.code(), "in_use" | "unconfirmed") => {
+            work.waits.push(CLAIM_INTERVAL)
+        }
         Err(error) => {
             tracing::warn!(
                 namespace,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use gossip_core::container::{MountSpec, Provided, ProvidedMount};
 use gossip_core::id::JobId;
-use gossip_core::spec::{JobSpec, Program};
+use gossip_core::spec::{JobSpec, Program, SERVICE_LABEL};
 use starling_api::Ack;
 use starling_api::file::project::{
     Action, ActionReport, ActionRequest, Condition, DEPENDS_ON_LABEL, Dependencies,
@@ -178,6 +178,20 @@ fn applies(request: &ActionRequest, member: &Member) -> bool {
         Action::Start | Action::Restart => exists,
         Action::Stop | Action::Kill | Action::Pause | Action::Unpause => member.is_live(),
     }
+}
+
+/// Whether the request stops or signals the tasks of this job of the project, or needs them to have ended.
+fn ends(request: &ActionRequest, spec: &JobSpec, is_live: bool) -> bool {
+    let is_named = request.services.as_ref().is_none_or(|named| {
+        spec.labels.get(SERVICE_LABEL).is_some_and(|service| named.contains(service))
+    });
+    is_named
+        && match request.action {
+            Action::Down => true,
+            Action::Stop | Action::Restart | Action::Kill => spec.project_service().is_some(),
+            Action::Remove => spec.project_service().is_some() && !is_live,
+            Action::Start | Action::Pause | Action::Unpause => false,
+        }
 }
 
 /// The named services. As in Docker Compose, `start` adds their dependencies.
@@ -382,15 +396,6 @@ impl Projects {
             for (member, result) in due.into_iter().zip(results) {
                 started.extend(result?.map(|job| (member.service(), job)));
                 report.changed.push(member.name());
-                let lost = member.job.iter().flat_map(|job| &job.tasks).filter(|task| {
-                    !task.view.ended && task.view.state == starling_core::view::TaskState::Lost
-                });
-                report.notices.extend(lost.map(|task| {
-                    format!(
-                        "node {} is unreachable, and {} may still run there",
-                        task.view.node_name, task.view.task
-                    )
-                }));
             }
         }
         if starts {
@@ -402,6 +407,13 @@ impl Projects {
             report.notices.extend(self.remove_inherited(principal, &project, &members).await?);
             report.notices.extend(self.remove_parts(principal, &project, &request).await?);
         }
+        self.jobs
+            .confirm_ended(move |state, job, spec| {
+                spec.namespace == project.namespace
+                    && spec.project() == Some(project.name.as_str())
+                    && ends(&request, spec, state.job(job).is_some_and(|intent| intent.is_live()))
+            })
+            .await?;
         Ok(report)
     }
 

@@ -280,6 +280,19 @@ impl Core {
         self.cluster.is_claim_lost(node, claim)
     }
 
+    /// The tasks that may still run on unreachable nodes. One that has lost its lease or its
+    /// replicated volume to another node has stopped by itself.
+    pub fn unreachable_claims(&self) -> impl Iterator<Item = (&NodeId, &gossip_core::fact::Claim)> {
+        let state = self.cluster.state();
+        state.all_claims().filter(move |(node, claim)| {
+            let has_lost_lease = || {
+                job_status::is_leased(&self.cluster, &claim.slot.job)
+                    && state.epoch_counter(&claim.slot) > claim.epoch.counter
+            };
+            self.is_lost(node) && !self.cluster.is_superseded(node, claim) && !has_lost_lease()
+        })
+    }
+
     /// How long a node has been silent.
     pub fn silence(&self, node: &NodeId, now: Moment) -> Option<Duration> {
         self.cluster.silence(node, now)

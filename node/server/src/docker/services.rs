@@ -176,7 +176,7 @@ async fn update(call: &Call, name: &str) -> Reply {
 async fn remove(call: &Call, name: &str) -> Reply {
     let job = find(call, name).await?;
     // Swarm deletes the anonymous volumes of its own tasks.
-    let query = RemoveQuery { wait_s: 0, volumes: job.spec.labels.contains_key(SPEC_LABEL) };
+    let query = RemoveQuery { wait_s: None, volumes: job.spec.labels.contains_key(SPEC_LABEL) };
     call.service
         .remove_job(&call.principal, job.view.id.to_string(), query, Ack::default())
         .await?;

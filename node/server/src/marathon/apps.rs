@@ -303,7 +303,7 @@ pub(super) async fn delete(call: &Call, apps: &[&AppView]) -> Reply {
         call.service
             .stop_job(
                 &call.principal,
-                StopQuery { wait: false },
+                StopQuery { wait: Some(false) },
                 app.app.job.to_string(),
                 Ack::Replicated,
             )

@@ -250,7 +250,7 @@ pub(crate) async fn attend(
         ended.as_ref().map_or_else(|failed| failed.code() == Some(UNPLACED), |_exit| true);
     if after == After::Removed
         && is_over
-        && let Err(failed) = client.delete(&format!("{path}?volumes=true")).await
+        && let Err(failed) = client.delete(&format!("{path}?wait_s=0&volumes=true")).await
     {
         out.warn(&format!(
             "warning: {} finished but was not removed; run starling rm",

@@ -13,9 +13,8 @@ use crate::client::jobs::job_path;
 use crate::client::removal::require_limits;
 use crate::client::{AckArgs, Answer, Client};
 
-/// How long `rm` waits until a job's tasks are gone: they have ten seconds to end by themselves,
-/// and what is left of them is cleared up. One that has more goes on ending without us.
-const GONE_WITHIN_S: u64 = 30;
+/// How long `rm` waits for a job's tasks to end before it fails. The agent allows no more.
+const GONE_WITHIN_S: u64 = 120;
 
 /// Jobs by name, id or the beginning of an id.
 #[derive(Args, Clone, Debug)]
@@ -78,8 +77,12 @@ pub(crate) async fn rm(args: RmArgs, client: &mut Client, out: Output) -> Result
 async fn remove(job: &str, args: &RmArgs, client: &mut Client) -> Result<Answer, Failed> {
     let path = job_path(job);
     if !args.volumes {
-        let detail: JobDetail = client.get(&path).await?.parse()?;
-        if detail.spec.is_some_and(|spec| spec.has_anonymous_volumes()) {
+        let spec = match client.get(&path).await {
+            // The removal reports whether the tasks of a removed job may still run.
+            Err(failed) if failed.code() == Some("no_such_job") => None,
+            answer => answer?.parse::<JobDetail>()?.spec,
+        };
+        if spec.is_some_and(|spec| spec.has_anonymous_volumes()) {
             require_limits(client, "the job's anonymous volumes").await?;
         }
     }

@@ -133,7 +133,7 @@ impl Service {
         options: RemoveOptions,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "remove_container")?;
-        self.parts.containers.remove_container(principal, container, options).await
+        self.parts.containers.remove_confirmed(principal, container, options).await
     }
 
     pub async fn start_container(
@@ -158,7 +158,8 @@ impl Service {
         self.parts
             .containers
             .restart_container(principal, container, options, on_stop, translate)
-            .await
+            .await?;
+        self.parts.containers.confirm_ended(container).await
     }
 
     pub async fn stop_container(
@@ -168,7 +169,9 @@ impl Service {
         options: StopOptions,
     ) -> Result<bool, ServiceError> {
         principal.authorize(Role::Deployer, "stop_container")?;
-        self.parts.containers.stop_container(principal, container, options).await
+        let was_active =
+            self.parts.containers.stop_container(principal, container, options).await?;
+        self.parts.containers.confirm_ended(container).await.map(|()| was_active)
     }
 
     pub async fn kill_container(
@@ -178,7 +181,7 @@ impl Service {
         signal: Option<i32>,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "kill_container")?;
-        self.parts.containers.kill_container(principal, container, signal).await
+        self.parts.containers.kill_confirmed(principal, container, signal).await
     }
 
     pub async fn pause_container(

@@ -444,13 +444,16 @@ impl VolumeManager {
                     .unconfirmed(&item)
                     .is_empty()
             {
+                let volume = gossip_core::spec::reference(&name.0, &name.1);
                 let complaint = Complaint::new(
-                    "in_use",
-                    "a member has not confirmed that the volume is unused",
+                    "unconfirmed",
+                    format!(
+                        "volume {volume} stays, because a member has not confirmed that it is unused"
+                    ),
                 );
-                return Err(ServiceError::conflict(
-                    complaint.hint("wait until all nodes are ready, or add --force"),
-                ));
+                return Err(ServiceError::conflict(complaint.hint(format!(
+                    "repeat this once all nodes are ready, or run `starling volume rm --force {volume}`"
+                ))));
             }
             while let Some(mirror) = self.mirror(name).await? {
                 convert::delete(self, mirror.id).await?;
