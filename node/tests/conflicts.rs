@@ -41,10 +41,10 @@ fn changed_apart(levels: &[&str]) {
     let mut said: Vec<_> =
         sides.iter().map(|side| format!("{} {}", side["by"], side["says"])).collect();
     said.sort();
-    let says = |copies: u32, level: &str| {
-        format!("{{\"groups.count\":{copies},\"groups.tasks.env.LEVEL\":\"{level}\"}}")
+    let says = |copies: u32| {
+        format!("{{\"groups.count\":{copies},\"groups.tasks.env.LEVEL\":\"<redacted>\"}}")
     };
-    assert_eq!(said, [format!("\"h1\" {}", says(3, "one")), format!("\"h2\" {}", says(2, "two"))]);
+    assert_eq!(said, [format!("\"h1\" {}", says(3)), format!("\"h2\" {}", says(2))]);
     assert_eq!(sides.iter().filter(|side| side["counts"] == true).count(), 1);
     assert!(hosts[1].run(&["status"]).err.contains("starling conflicts"));
     // Two are wanted. The third runs, and nobody stops it before somebody decides.
@@ -53,7 +53,7 @@ fn changed_apart(levels: &[&str]) {
 
     // To say once more what counts already is a word, too.
     let counts = sides.iter().find(|side| side["counts"] == true).expect("one counts");
-    let level = counts["says"]["groups.tasks.env.LEVEL"].as_str().expect("text");
+    let level = if counts["by"] == "h1" { "one" } else { "two" };
     hosts[0].run(&["update", "s", "-e", &format!("LEVEL={level}"), "--replicas", "2"]).ok();
     until("it is settled", || hosts.iter().all(|host| shown(host).is_some_and(|it| it.is_empty())));
     until("two are left", || hosts.iter().all(|host| host.running("s") == 2));

@@ -46,7 +46,7 @@ fn a_file_s_jobs_run_as_it_says_and_nothing_runs_twice_for_it() {
     let other = SHOP.replace("info", "debug").replace("replicas = 2", "replicas = 1");
     fs::write(&path, other).expect("written");
     let told = deploy(&["--dry-run"]).ok();
-    let changes = "web would be updated\n  replicas: 2 -> 1\n  env.LEVEL: info -> debug\n  the next version could run on h";
+    let changes = "web would be updated\n  replicas: 2 -> 1\n  env.LEVEL: changed\n  the next version could run on h";
     assert!(told.contains(changes) && told.contains("\n  if a node is lost"), "{told}");
     let told = deploy(&[]).ok();
     assert_eq!(told, "import: unchanged\nweb: updating\n");

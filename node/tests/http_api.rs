@@ -56,7 +56,7 @@ fn curl_deploys_changes_and_rolls_back_a_service() {
     assert_eq!(post(host, "apply", web("info"), 200)["items"][0]["done"], "started");
     settle(2);
     assert_eq!(post(host, "apply", web("info"), 200)["items"][0]["done"], "unchanged");
-    let changes = json!([{ "field": "env.LEVEL", "from": "info", "to": "debug" }]);
+    let changes = json!([{ "field": "env.LEVEL", "from": "<redacted>", "to": "<redacted>" }]);
     assert_eq!(post(host, "diff", web("debug"), 200)["items"][0]["changes"], changes);
     assert_eq!(env(), json!({ "LEVEL": "info", "VERSION": "2.0" }));
 

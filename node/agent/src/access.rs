@@ -3,6 +3,7 @@
 use gossip_core::id::NodeId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec};
 use starling_api::access::{Identity, Role};
+use starling_api::redact::Redact;
 use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};
@@ -141,6 +142,11 @@ impl Principal {
             "{operation} needs the {role} role, and the caller is a {}",
             self.role
         )))
+    }
+
+    /// Hides values from a viewer. Every reply that contains a specification passes through it.
+    pub fn redact<T: Redact>(&self, reply: T) -> T {
+        reply.shown_to(self.role)
     }
 
     /// Requires a role for something that all namespaces share.

@@ -17,6 +17,7 @@ use crate::file::order;
 use crate::file::resources::{Prerequisites, Recreate};
 use crate::forecast::{Forecast, Proposal};
 use crate::job::JobRequest;
+use crate::redact::Redact as _;
 use crate::types::{Accepted, Complaint, JobDetail};
 
 /// What becomes of a job.
@@ -318,7 +319,7 @@ impl Step {
             step.report.changes =
                 between(&bare(old, old.version, true), &bare(&step.spec, old.version, true));
         }
-        step.report.spec = Some(step.spec.clone());
+        step.report.spec = Some(step.spec.clone().redacted());
         step
     }
 

@@ -30,6 +30,14 @@ pub use starling_core::worker::frameworks::protocol::{
 
 pub use gossip_core::spec::{CONTAINER_SANDBOX, job_name};
 
+/// The labels of a job in which a front end keeps its definition, as JSON.
+pub(crate) const DEFINITION_LABELS: [&str; 4] = [
+    docker::SPEC_LABEL,
+    kubernetes::applied::SPEC_LABEL,
+    marathon::DEFINITION_LABEL,
+    mesos::DETAILS_LABEL,
+];
+
 /// What a scheduler says about itself when it subscribes.
 #[derive(Clone, Debug, Default)]
 pub struct FrameworkInfo {

@@ -6,6 +6,20 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Precedes the output of a check, which ends the description of a failure.
+pub const CHECK_OUTPUT: &str = "; check output: ";
+
+/// A check may print a password, so alerts and viewers get a description without its output.
+pub fn without_check_output(description: &str) -> &str {
+    description.split(CHECK_OUTPUT).next().unwrap_or_default()
+}
+
+/// The first word of a command line, unless that is shell syntax such as `PASSWORD=x`.
+pub fn program_of(line: &str) -> Option<&str> {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+:@".contains(letter);
+    line.split_whitespace().next().filter(|word| word.chars().all(is_plain))
+}
+
 /// Between two checks where nothing else is said, milliseconds.
 pub const INTERVAL_MS: u64 = 30_000;
 

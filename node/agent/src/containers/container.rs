@@ -12,6 +12,7 @@ use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::inventory::{Instance, TaskState, Workload};
+use starling_api::redact::Redact;
 
 use super::conflict;
 use crate::access::Principal;
@@ -49,6 +50,16 @@ impl Last {
     fn of(job: &Arc<Workload>) -> Self {
         let is_held = job.last != job.view.id || job.spec.is_held();
         Self { job: job.last, is_held, writer: Arc::clone(job) }
+    }
+}
+
+impl Redact for Container {
+    fn redact(&mut self) {
+        self.record.redact();
+        self.document = None;
+        self.job.redact();
+        self.task.redact();
+        self.last.iter_mut().for_each(|last| last.writer.redact());
     }
 }
 

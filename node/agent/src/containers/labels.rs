@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use starling_api::Ack;
+use starling_api::file::volume_options;
 use starling_api::frameworks::document::{Collection, Name};
 use starling_api::frameworks::json::entries;
 
@@ -18,12 +19,16 @@ impl Containers {
         &self,
         principal: &Principal,
     ) -> Result<BTreeMap<String, Value>, ServiceError> {
-        let namespace = principal.default_namespace().to_owned();
+        let (namespace, caller) = (principal.default_namespace().to_owned(), principal.clone());
+        let entry = move |name: &str, labels: Value| {
+            let is_options = name.starts_with(volume_options::LABELS_KIND);
+            (name.to_owned(), if is_options { caller.redact(labels) } else { labels })
+        };
         let list = move |reader: Reader<'_>| {
             reader
                 .documents
                 .list(Collection::Labels, Some(&namespace))
-                .map(|document| (document.name.clone(), document.value["Labels"].clone()))
+                .map(|document| entry(&document.name, document.value["Labels"].clone()))
                 .collect()
         };
         Ok(self.agent.store.read(list).await?)

@@ -1,6 +1,7 @@
 //! Refuses a job that no node could run.
 
 use gossip_core::spec::JobSpec;
+use starling_api::redact::{REDACTED, placeholder_in};
 use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};
@@ -19,4 +20,13 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), ServiceError> {
     };
     spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
     vet(spec).map_err(refused)
+}
+
+/// Refuses a job that was copied from a viewer's reply or from a preview.
+pub(crate) fn check_values(spec: &JobSpec) -> Result<(), ServiceError> {
+    let Some(field) = placeholder_in(spec) else { return Ok(()) };
+    let complaint = Complaint::new("bad_job", "invalid job")
+        .because(format!("{field} has the placeholder {REDACTED} instead of its value"))
+        .hint("set the value, or read the job again with a deployer's token");
+    Err(ServiceError::new(ErrorKind::Invalid, complaint))
 }

@@ -4,14 +4,14 @@
 //! the other, as in a partition, all nodes select the same one. Both are listed here, with their
 //! authors, until the next update.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::object::{Kind, Object};
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec, reference};
 use serde_json::{Value, json};
-use starling_api::file::difference::fields;
+use starling_api::file::difference::compare;
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::Side;
@@ -46,32 +46,27 @@ fn unsettled(core: &Core) -> impl Iterator<Item = (&JobId, &JobIntent)> {
 
 fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {
     let specs: Vec<_> = intent.latest().map(|it| core.state().spec(&it.spec)).collect();
-    let fields: Vec<_> = specs.iter().map(|spec| spec.map(fields).unwrap_or_default()).collect();
-    let names: BTreeSet<&String> = fields.iter().flat_map(BTreeMap::keys).collect();
-    let differ = names.into_iter().filter(|name| {
-        let first = fields.first().and_then(|it| it.get(*name));
-        fields.iter().any(|it| it.get(*name) != first)
-    });
-    let differ: Vec<_> = differ.collect();
-    let side = |((generation, spec), fields): ((&_, &Option<&JobSpec>), &BTreeMap<String, _>)| {
-        let said = differ.iter().map(|name| {
-            let value = fields.get(*name).cloned().unwrap_or(Value::Null);
-            ((*name).clone(), value)
-        });
-        Side {
-            job: *job,
-            job_name: spec.map_or_else(
-                || job.short(),
-                |spec| match spec.quota {
-                    Some(_) => format!("quota of {}", spec.namespace),
-                    None => spec.name.clone(),
-                },
-            ),
-            counts: intent.generation().as_ref() == Some(generation),
-            by: intent.authors.get(generation).map(|node| core.node_name(node)),
-            says: said.collect(),
-        }
-    };
+    let (differ, fields) = compare(&specs);
+    let side =
+        |((generation, spec), fields): ((&_, &Option<&JobSpec>), &BTreeMap<String, Value>)| {
+            let said = differ.iter().map(|name| {
+                let value = fields.get(name).cloned().unwrap_or(Value::Null);
+                (name.clone(), value)
+            });
+            Side {
+                job: *job,
+                job_name: spec.map_or_else(
+                    || job.short(),
+                    |spec| match spec.quota {
+                        Some(_) => format!("quota of {}", spec.namespace),
+                        None => spec.name.clone(),
+                    },
+                ),
+                counts: intent.generation().as_ref() == Some(generation),
+                by: intent.authors.get(generation).map(|node| core.node_name(node)),
+                says: said.collect(),
+            }
+        };
     intent.latest().zip(&specs).zip(&fields).map(side).collect()
 }
 

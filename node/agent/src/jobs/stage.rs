@@ -13,7 +13,7 @@ use starling_core::effect::{JobEdit, Reply};
 use super::lifecycle::wait_until_stopped;
 use super::{JobManager, find, grants, host_paths, owners, take};
 use crate::access::Principal;
-use crate::error::validation::{bad, check};
+use crate::error::validation::{bad, check, check_values};
 use crate::error::{ServiceError, refusal};
 use crate::images::manage;
 use crate::objects::versions;
@@ -44,6 +44,7 @@ impl JobManager {
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, None).await?);
         take(&mut spec, None);
         check(&spec)?;
+        check_values(&spec)?;
 
         let known = move |core: &Core, _| {
             core.state().spec(&core.state().job(&job)?.generation()?.spec).cloned()
@@ -118,6 +119,7 @@ impl JobManager {
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, Some(&old)).await?);
         take(&mut spec, Some(&old));
         check(&spec)?;
+        check_values(&spec)?;
         if old.has_anonymous_volumes() && spec.asks_to_move() && !spec.abandons_volumes {
             return Err(bad("moving replicas would leave the data in their volumes behind; \
                     deploy the job with on-loss = \"replace\" to accept that"

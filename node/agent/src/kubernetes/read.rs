@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use starling_api::access::Role;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{Resource, applied, meta};
+use starling_api::redact::Redact as _;
 use starling_api::volumes::VolumesQuery;
 
 use super::{Kubernetes, Target};
@@ -225,6 +227,17 @@ impl Kubernetes {
             snapshot
         };
         let mut snapshot = self.agent.store.read(read).await?;
+        if principal.role == Role::Viewer {
+            // Statuses quote the output of checks. The specs stay, because names derive from them.
+            let deleted = snapshot.deleted.iter_mut().map(|(_, job)| job);
+            for job in snapshot.workloads.values_mut().flatten().chain(deleted) {
+                job.view.redact();
+                for task in &mut job.tasks {
+                    task.view.redact();
+                    task.readiness.redact();
+                }
+            }
+        }
         match resource {
             _ if snapshot.documents.is_empty() => {}
             Resource::Claim => {

@@ -18,6 +18,7 @@ use starling_api::frameworks::kubernetes::{
     Resource, is_value_name, meta, secrets, uid_of, value_name, values_of,
 };
 use starling_api::objects::VALUE_BYTES_MAX;
+use starling_api::redact::Redact;
 
 use super::Kubernetes;
 use crate::access::Principal;
@@ -169,15 +170,18 @@ impl Kubernetes {
         Ok(values.open(&self.agent.facts.key).unwrap_or_default())
     }
 
-    /// Gives the Secrets among these objects their values, unless the caller is a viewer.
+    /// Gives the Secrets among these objects their values. A viewer gets none, in any object.
     pub(super) async fn reveal(
         &self,
         principal: &Principal,
         snapshot: &Snapshot,
         objects: &mut [Value],
     ) -> Result<(), ServiceError> {
-        let secrets =
-            snapshot.stored(Resource::Secret).filter(|_| principal.role >= Role::Deployer);
+        if principal.role == Role::Viewer {
+            objects.iter_mut().for_each(Redact::redact);
+            return Ok(());
+        }
+        let secrets = snapshot.stored(Resource::Secret);
         let documents: BTreeMap<_, _> = secrets.map(|document| (document.id(), document)).collect();
         for object in objects {
             if let Some(document) = documents.get(meta(object, "uid")) {

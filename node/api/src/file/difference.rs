@@ -9,11 +9,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::redact::Redact as _;
+
 /// Fields that job files call otherwise.
 const CALLED: [(&str, &str); 3] =
     [("image.name", "image"), ("argv", "command"), ("count", "replicas")];
 
-/// A field that is to be another; `null` is one that nobody said.
+/// A field that changes; `null` is one that is not set. Its values are redacted, so they may be equal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     pub field: String,
@@ -23,20 +25,37 @@ pub struct Difference {
 
 /// What is to change; both without what agents add to a spec.
 pub fn between(before: &JobSpec, after: &JobSpec) -> Vec<Difference> {
-    let (before, after) = (fields(before), fields(after));
-    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-    let all = names.into_iter().map(|name| {
-        let [from, to] = [&before, &after].map(|it| it.get(name).cloned().unwrap_or_default());
+    let (names, shown) = compare(&[Some(before), Some(after)]);
+    let describe = |name: &String| {
+        let [from, to] =
+            [&shown[0], &shown[1]].map(|side| side.get(name).cloned().unwrap_or_default());
         let field = short(name);
         let known = CALLED.iter().find(|(plain, _)| *plain == field);
         Difference { field: known.map_or(field, |(_, called)| called).to_owned(), from, to }
-    });
-    all.filter(|it| it.from != it.to).collect()
+    };
+    names.iter().map(describe).collect()
+}
+
+/// The paths at which the specs differ, and the redacted values of each spec by path.
+pub fn compare(specs: &[Option<&JobSpec>]) -> (BTreeSet<String>, Vec<BTreeMap<String, Value>>) {
+    let all: Vec<_> = specs.iter().map(|spec| spec.map(fields).unwrap_or_default()).collect();
+    let differs = |name: &&String| {
+        let values: Vec<_> =
+            all.iter().map(|side| side.get(*name).unwrap_or(&Value::Null)).collect();
+        values.iter().any(|value| *value != values[0])
+    };
+    let names = all.iter().flat_map(BTreeMap::keys).filter(differs).cloned().collect();
+    let shown =
+        specs.iter().map(|spec| spec.cloned().redacted().as_ref().map(fields).unwrap_or_default());
+    (names, shown.collect())
 }
 
 impl Difference {
     /// The same for people.
     pub fn say(&self) -> String {
+        if self.from == self.to {
+            return format!("{}: changed", self.field);
+        }
         let shown = |value: &Value| match value {
             Value::Null => "-".to_owned(),
             Value::String(text) => text.clone(),
@@ -47,7 +66,7 @@ impl Difference {
 }
 
 /// Every value of a spec by its path; what there is one of is not counted in it.
-pub fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
+fn fields(spec: &JobSpec) -> BTreeMap<String, Value> {
     fn is_told_apart(items: &[Value]) -> bool {
         let names: BTreeSet<_> = items.iter().filter_map(|it| it["name"].as_str()).collect();
         matches!(items, [Value::Object(_)]) || (items.len() > 1 && names.len() == items.len())
@@ -110,8 +129,8 @@ mod tests {
         let told: Vec<_> = told.iter().map(Difference::say).collect();
         let expected = [
             "replicas: 2 -> 5",
-            "env.LEVEL: info -> debug",
-            "env.OLD: x -> -",
+            "env.LEVEL: changed",
+            "env.OLD: <redacted> -> -",
             "image: app:1 -> app:2",
         ];
         assert_eq!(told, expected);

@@ -186,7 +186,7 @@ pub fn user_labels(labels: &BTreeMap<String, String>) -> Value {
         .iter()
         .filter(|it| {
             (!it.0.starts_with("starling.docker.")
-                && it.0 != super::kubernetes::applied::SPEC_LABEL)
+                && !super::DEFINITION_LABELS.contains(&it.0.as_str()))
                 || it.0 == SOCKET_LABEL
         })
         .map(|(key, it)| (key.clone(), json!(it)))

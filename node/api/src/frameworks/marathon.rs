@@ -247,7 +247,7 @@ fn normalized(definition: &Value) -> Result<Value, Bad> {
     let defaults = defaults();
     let is_default = |name: &str, value: &Value| defaults[name] == *value;
     fields.retain(|name, value| !REPORTED.contains(&name.as_str()) && !is_default(name, value));
-    // Viewers can read the definition.
+    // The definition is stored unencrypted.
     if let Some(Value::Object(credential)) =
         fields.get_mut("container").and_then(|own| own.pointer_mut("/docker/credential"))
     {

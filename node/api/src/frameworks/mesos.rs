@@ -14,7 +14,7 @@ pub const VERSION: &str = "1.11.0";
 
 const ID_BYTES_MAX: usize = 255;
 /// The label of a task's job that holds [`details`].
-const DETAILS_LABEL: &str = "mesos.details";
+pub(super) const DETAILS_LABEL: &str = "mesos.details";
 
 /// The `labels`, `discovery` and `container` of a task, as `/state` shows them.
 pub fn details(spec: &gossip_core::spec::JobSpec) -> serde_json::Map<String, serde_json::Value> {

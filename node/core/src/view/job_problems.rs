@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::fact::{Claim, ClaimState, HINT, TaskEnd};
-use gossip_core::health::{Concern, HealthState};
+use gossip_core::health::{Concern, HealthState, without_check_output};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::moment::WallTime;
@@ -38,9 +38,9 @@ fn condition(code: Code, (job, spec): (&JobId, &JobSpec), cause: String) -> Cond
         .in_project(spec.project())
 }
 
-/// A task's detail without its advice.
+/// A task's detail without its advice and the output of its check.
 fn summary(detail: &str) -> &str {
-    detail.split(HINT).next().unwrap_or_default()
+    without_check_output(detail).split(HINT).next().unwrap_or_default()
 }
 
 impl View<'_> {

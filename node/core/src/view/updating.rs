@@ -147,7 +147,7 @@ pub(super) fn unready(task: Option<&TaskSpec>, claim: &Claim) -> Option<String> 
     match claim.readiness.as_deref() {
         Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
         Some(Health { state: HealthState::Unhealthy, output }) => {
-            Some(format!("not ready: {output} (probe: {})", probes::name(task, Concern::Readiness)))
+            Some(format!("not ready: {}", probes::failure(task, Concern::Readiness, output)))
         }
         _ => claim.ailing.as_deref().map(str::to_owned),
     }

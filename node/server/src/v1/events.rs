@@ -16,8 +16,10 @@ use futures::stream;
 use starling_agent::error::{ErrorKind, ServiceError};
 use starling_agent::peer::http::Query;
 use starling_agent::service::{Principal, Service};
+use starling_api::access::Role;
 use starling_api::event::{EVENTS_KEPT, Event};
 use starling_api::query::EventQuery;
+use starling_api::redact::Redact as _;
 use starling_api::types::Complaint;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -38,7 +40,8 @@ pub(crate) async fn events(
     let newest = past.last().map_or(0, |event| event.number);
     // A client reconnects with its original URL, so the header overrides `since`.
     query.since = resume_after(&headers, newest)?.or(query.since);
-    let body = feed((past, live), &query, KEEP_ALIVE_INTERVAL, service.shutdown().clone());
+    let role = principal.identity().role;
+    let body = feed((past, live), &query, role, KEEP_ALIVE_INTERVAL, service.shutdown().clone());
     let headers =
         [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, body).into_response())
@@ -60,6 +63,7 @@ fn resume_after(headers: &HeaderMap, newest: u64) -> Result<Option<u64>, Service
 fn feed(
     (past, live): (Vec<Arc<Event>>, Receiver<Arc<Event>>),
     query: &EventQuery,
+    role: Role,
     keep_alive: Duration,
     stop: CancellationToken,
 ) -> Body {
@@ -70,13 +74,13 @@ fn feed(
     let gone = query.since.filter(|since| *since < first).map(|since| missed(first - since));
     let past = past.into_iter().filter(move |event| event.number > since);
     // Made as it is read: a follower that does not read costs its place in the feed, no more.
-    let lines = gone.into_iter().chain(past.map(|event| line(&event)));
+    let lines = gone.into_iter().chain(past.map(move |event| line(&event.shown_to(role))));
     let first = stream::iter(lines.map(|line| Ok::<_, std::io::Error>(Bytes::from(line))));
     if query.follow {
         let rest = stream::unfold((live, stop), move |(mut live, stop)| async move {
             let bytes = tokio::select! {
                 event = live.recv() => match event {
-                    Ok(event) => Bytes::from(line(&event)),
+                    Ok(event) => Bytes::from(line(&event.shown_to(role))),
                     Err(RecvError::Lagged(count)) => Bytes::from(missed(count)),
                     Err(RecvError::Closed) => return None,
                 },
@@ -115,8 +119,13 @@ mod tests {
         };
         let (writer, live) = tokio::sync::broadcast::channel(1);
         let query = EventQuery { follow: true, since: Some(2) };
-        let body =
-            feed((vec![event(5)], live), &query, KEEP_ALIVE_INTERVAL, CancellationToken::new());
+        let body = feed(
+            (vec![event(5)], live),
+            &query,
+            Role::Admin,
+            KEEP_ALIVE_INTERVAL,
+            CancellationToken::new(),
+        );
         (6..=9).for_each(move |number| _ = writer.send(event(number)));
         let read = axum::body::to_bytes(body, 4096).await.expect("ends");
         assert_eq!(read, [missed(2), line(&event(5)), missed(3), line(&event(9))].concat());
@@ -130,8 +139,13 @@ mod tests {
         });
         let (_writer, live) = tokio::sync::broadcast::channel(1);
         let query = EventQuery { follow: false, since: Some(2) };
-        let body =
-            feed((past.collect(), live), &query, KEEP_ALIVE_INTERVAL, CancellationToken::new());
+        let body = feed(
+            (past.collect(), live),
+            &query,
+            Role::Admin,
+            KEEP_ALIVE_INTERVAL,
+            CancellationToken::new(),
+        );
         let first = futures::StreamExt::next(&mut body.into_data_stream()).await;
         assert_eq!(first.expect("has lines").expect("readable"), missed(6));
     }
@@ -140,7 +154,8 @@ mod tests {
     async fn an_idle_stream_gets_comments() {
         let (_writer, live) = tokio::sync::broadcast::channel(1);
         let query = EventQuery { follow: true, since: None };
-        let body = feed((Vec::new(), live), &query, Duration::ZERO, CancellationToken::new());
+        let body =
+            feed((Vec::new(), live), &query, Role::Admin, Duration::ZERO, CancellationToken::new());
         let first = futures::StreamExt::next(&mut body.into_data_stream()).await;
         assert!(first.expect("still open").expect("readable").starts_with(b":"));
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::CHECK_OUTPUT;
 use crate::moment::WallTime;
 
 /// Separates a reason from the advice that follows it.
@@ -55,7 +56,9 @@ impl std::fmt::Display for LastRestart {
         match self.failed_check.as_deref().map(str::trim) {
             None => self.end.fmt(f),
             Some("") => write!(f, "its health check failed; {}", self.end),
-            Some(output) => write!(f, "its health check failed ({output}); {}", self.end),
+            Some(output) => {
+                write!(f, "its health check failed; {}{CHECK_OUTPUT}{output}", self.end)
+            }
         }
     }
 }

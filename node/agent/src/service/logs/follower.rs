@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_core::health::without_check_output;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::SlotId;
 use starling_api::types::LogItem;
@@ -345,7 +346,8 @@ impl Follower {
             let Some(place) = place(task) else { continue };
             let before = self.restarts.insert(place, task.restarts).unwrap_or(0);
             if before < task.restarts {
-                let what = task.detail.split(HINT).next().unwrap_or_default();
+                let what =
+                    without_check_output(&task.detail).split(HINT).next().unwrap_or_default();
                 let (name, node, times) = (&task.task, &task.node_name, task.restarts);
                 let message = format!("{name} on {node}: {what}; restarting ({times})");
                 self.lines.item(&LogItem::notice(message)).await?;

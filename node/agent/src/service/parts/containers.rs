@@ -54,7 +54,7 @@ impl Service {
         with_inactive: bool,
     ) -> Result<Vec<Container>, ServiceError> {
         principal.authorize(Role::Viewer, "list_containers")?;
-        self.parts.containers.list_containers(principal, with_inactive).await
+        principal.redact(self.parts.containers.list_containers(principal, with_inactive).await)
     }
 
     pub async fn find_container(
@@ -63,7 +63,7 @@ impl Service {
         name: &str,
     ) -> Result<Container, ServiceError> {
         principal.authorize(Role::Viewer, "find_container")?;
-        self.parts.containers.find_container(principal, name).await
+        principal.redact(self.parts.containers.find_container(principal, name).await)
     }
 
     pub async fn watch_container(
@@ -73,7 +73,8 @@ impl Service {
         is_reached: impl FnMut(&Container) -> bool,
     ) -> Result<Option<Container>, ServiceError> {
         principal.authorize(Role::Viewer, "watch_container")?;
-        self.parts.containers.watch_container(principal, container, is_reached).await
+        principal
+            .redact(self.parts.containers.watch_container(principal, container, is_reached).await)
     }
 
     pub async fn list_docker_labels(

@@ -28,7 +28,7 @@ impl Service {
         only: Option<BTreeSet<JobId>>,
     ) -> Result<Vec<App>, ServiceError> {
         principal.authorize(Role::Viewer, "list_apps")?;
-        self.parts.frameworks.list_apps(principal, only).await
+        principal.redact(self.parts.frameworks.list_apps(principal, only).await)
     }
 
     pub async fn restart_app_task(
@@ -131,7 +131,7 @@ impl Service {
         scope: SnapshotScope,
     ) -> Result<Snapshot, ServiceError> {
         principal.authorize(Role::Viewer, "framework_snapshot")?;
-        self.parts.frameworks.snapshot(principal, scope).await
+        principal.redact(self.parts.frameworks.snapshot(principal, scope).await)
     }
 
     pub async fn list_framework_containers(

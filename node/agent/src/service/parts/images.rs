@@ -28,7 +28,7 @@ impl Service {
         request: Named,
     ) -> Result<ImageDetail, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "inspect_image")?;
-        self.parts.images.inspect_image(request).await
+        principal.redact(self.parts.images.inspect_image(request).await)
     }
 
     pub async fn remove_image(

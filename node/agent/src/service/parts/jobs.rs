@@ -54,7 +54,7 @@ impl Service {
         query: ListQuery,
     ) -> Result<Listing<JobView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_jobs")?;
-        self.parts.jobs.list_jobs(principal, query).await
+        principal.redact(self.parts.jobs.list_jobs(principal, query).await)
     }
 
     pub async fn list_workloads(
@@ -63,7 +63,7 @@ impl Service {
         is_wanted: impl Fn(&JobSpec) -> bool + Send + 'static,
     ) -> Result<Vec<Workload>, ServiceError> {
         principal.authorize(Role::Viewer, "list_workloads")?;
-        self.parts.jobs.list_workloads(principal, is_wanted).await
+        principal.redact(self.parts.jobs.list_workloads(principal, is_wanted).await)
     }
 
     pub async fn inspect_job(
@@ -72,7 +72,7 @@ impl Service {
         text: String,
     ) -> Result<JobDetail, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_job")?;
-        self.parts.jobs.inspect_job(principal, text).await
+        principal.redact(self.parts.jobs.inspect_job(principal, text).await)
     }
 
     pub async fn wait_for_job(
@@ -82,7 +82,7 @@ impl Service {
         query: WaitQuery,
     ) -> Result<JobView, ServiceError> {
         principal.authorize(Role::Viewer, "wait_for_job")?;
-        self.parts.jobs.wait_for_job(principal, text, query).await
+        principal.redact(self.parts.jobs.wait_for_job(principal, text, query).await)
     }
 
     pub async fn list_tasks(
@@ -92,7 +92,7 @@ impl Service {
         most: usize,
     ) -> Result<Listing<TaskView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_tasks")?;
-        self.parts.jobs.list_tasks(principal, query, most).await
+        principal.redact(self.parts.jobs.list_tasks(principal, query, most).await)
     }
 
     pub async fn submit(
@@ -166,7 +166,7 @@ impl Service {
         job: String,
     ) -> Result<Listing<starling_api::types::JobVersion>, ServiceError> {
         principal.authorize(Role::Viewer, "job_history")?;
-        self.parts.jobs.history(principal, job).await
+        principal.redact(self.parts.jobs.history(principal, job).await)
     }
 
     pub async fn dispatch(
@@ -244,7 +244,7 @@ impl Service {
         target: (String, String),
     ) -> Result<Value, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_task")?;
-        self.parts.jobs.inspect_task(principal, target).await
+        principal.redact(self.parts.jobs.inspect_task(principal, target).await)
     }
 
     pub async fn control_task(
@@ -263,6 +263,6 @@ impl Service {
         text: String,
     ) -> Result<Why, ServiceError> {
         principal.authorize(Role::Viewer, "explain_job")?;
-        self.parts.jobs.explain_job(principal, text).await
+        principal.redact(self.parts.jobs.explain_job(principal, text).await)
     }
 }

@@ -61,7 +61,7 @@ impl Service {
         name: &str,
     ) -> Result<ProjectView, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_project")?;
-        self.parts.projects.inspect_project(principal, name).await
+        principal.redact(self.parts.projects.inspect_project(principal, name).await)
     }
 
     pub(crate) fn resume_conversions(&self, translate: Translate) {
