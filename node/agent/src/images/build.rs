@@ -218,7 +218,11 @@ pub async fn run(
         .map(|tag| tag.parse::<Reference>().map_err(|bad| failed(format!("{tag}: {bad}"))));
     let name = names.collect::<Result<Vec<_>, _>>()?.first().map(ToString::to_string);
     let builder = Builder::find().await?;
-    let directory = tempfile::Builder::new().prefix("starling-build-").tempdir().map_err(failed)?;
+    let directory = tempfile::Builder::new()
+        .prefix("starling-build-")
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir()
+        .map_err(failed)?;
     let within = |name: &str| directory.path().join(name);
     let mut dockerfile = build.dockerfile.clone();
     if let Some(text) = &build.inline {

@@ -331,7 +331,6 @@ async fn export(
         out.warn(&format!("warning: this copy is outdated; the live data is in the volume {live}"));
     }
     let mut target = Target::open(output)?;
-    target.for_owner_only()?;
     while let Some(piece) = archive.next().await? {
         target.write(&piece)?;
     }

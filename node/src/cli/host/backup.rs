@@ -95,7 +95,6 @@ pub(crate) async fn back_up(file: &Path, places: &Places, out: Output) -> Result
     archive.extend(END);
     let to_stdout = file == Path::new("-");
     let mut target = Target::open((!to_stdout).then(|| file.to_owned()))?;
-    target.for_owner_only()?;
     target.write(&archive)?;
     target.finish()?;
     if !to_stdout {
@@ -170,7 +169,6 @@ pub(crate) fn restore(args: &RestoreArgs, places: &Places, out: Output) -> Resul
         let content = entry::content(file);
         if !content.is_empty() {
             let mut target = Target::open(Some(data.join(name)))?;
-            target.for_owner_only()?;
             target.write(content)?;
             target.finish()?;
         }

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -107,6 +107,7 @@ pub(in crate::cli) enum Target {
 }
 
 impl Target {
+    /// Only its owner can read a new file, because archives hold variables, keys and data.
     pub(in crate::cli) fn open(path: Option<PathBuf>) -> Result<Self, Failed> {
         let Some(path) = path else { return Ok(Self::Stdout) };
         // The target of a symbolic link is replaced, not the link.
@@ -117,21 +118,10 @@ impl Target {
         } else {
             // Two commands with one output must not write into each other's archive.
             let part = path.with_added_extension(format!("{:08x}.part", rand::random::<u32>()));
-            (part.clone(), File::create_new(part))
+            (part.clone(), File::options().write(true).create_new(true).mode(0o600).open(part))
         };
         let file = file.map_err(|error| unwritten(&path, &error))?;
         Ok(Self::File { file, part, path })
-    }
-
-    /// What is written is a secret.
-    pub(in crate::cli) fn for_owner_only(&self) -> Result<(), Failed> {
-        let Self::File { file, path, part } = self else { return Ok(()) };
-        if part == path {
-            // It is a device or a pipe, which others may need.
-            return Ok(());
-        }
-        let only = std::fs::Permissions::from_mode(0o600);
-        file.set_permissions(only).map_err(|error| unwritten(path, &error))
     }
 
     pub(in crate::cli) fn write(&mut self, piece: &[u8]) -> Result<(), Failed> {
