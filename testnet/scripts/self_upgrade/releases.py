@@ -54,6 +54,13 @@ class Releases:
         """The release of `new`. Do not change its files."""
         return self._pack(self.program(self.new), self.new, self.architecture)
 
+    def without_containers(self) -> Path:
+        """Return a release that mounts a container's root with a wrong option."""
+        build = self.build("without containers")
+        program = self.program(build)
+        program.write_bytes(program.read_bytes().replace(b"off,lowerdir=", b"off,lowerdix="))
+        return self._pack(program, build, self.architecture)
+
     def script(self, agent: str, build: Build | None = None, architecture: str = "") -> Path:
         """Return a release that passes its self-check, and runs a shell command as its agent."""
         build, program = build or self.build(agent), self._directory / "script"

@@ -3,11 +3,12 @@
 import pytest
 
 from ..common import run
-from ..operations.steps import wait_for_no_problem, wait_for_problem
-from ..volumes.steps import expect_error
+from ..operations.steps import on, wait_for_no_problem, wait_for_problem
+from ..volumes.steps import BUSYBOX, RUN, expect_error
 from .steps import (
     TIMEOUT,
     UPGRADE,
+    eventually,
     expect_build,
     expect_working,
     idle_pids,
@@ -30,6 +31,10 @@ def expect_rollback(cluster, releases, tasks):
     assert idle_pids(cluster) == tasks
 
 
+def health(host, job):
+    return [(task.get("health") or {}).get("state") for task in host.items("ps", job)]
+
+
 @pytest.mark.parametrize("agent", ["exec sleep 3d", "exit 0"], ids=["hang", "exit"])
 def test_no_answer(cluster, releases, agent):
     n1, tasks = cluster.first, start_idle(cluster)
@@ -38,6 +43,24 @@ def test_no_answer(cluster, releases, agent):
     assert n1.processes("sleep", "3d") == []
     assert upgrade(n1, "--undo")["state"] == "complete"
     wait_for_no_problem(n1, n1.name)
+
+
+def test_no_container_starts(cluster, releases):
+    n1, tasks = cluster.first, start_idle(cluster, "--exec")
+    expect_error(n1, "upgrade_failed", *UPGRADE, releases.without_containers())
+    expect_rollback(cluster, releases, tasks)
+
+
+def test_task_becomes_unhealthy(cluster, releases):
+    n1, tasks = cluster.first, start_idle(cluster)
+    check = ["--health-cmd=test ! -e /data/ill", "--health-interval=200ms", "--health-retries=1"]
+    flags = ["-d", "--name=web", "--replicas=1", "--init", "-v", "web:/data", *on(n1), *check]
+    n1.cli(*RUN, *flags, BUSYBOX, "sleep", "4d")
+    eventually("its health", lambda: health(n1, "web"), ["healthy"])
+    n1.cli("upgrade", "--detach", "--trial=30s", releases.good)
+    wait_for_trial(n1, releases.new)
+    n1.cli("exec", "web", "touch", "/data/ill")
+    expect_rollback(cluster, releases, tasks)
 
 
 def test_no_peers(cluster, releases):

@@ -11,6 +11,7 @@ use gossip_core::upgrade::{
     Action, BuildId, Formats, MIRROR_DAEMON, PROXY_DAEMON, Progress, Step, Upgrade,
 };
 use starling_api::remote::is_older;
+use starling_api::text::few;
 use starling_core::Core;
 use starling_core::effect::Input;
 use starling_core::upgrade::{Order, objection};
@@ -247,7 +248,7 @@ impl Driver {
             (Some(why), _) => (Step::Failed, Some(why)),
             (None, Some(target)) => return self.begin_trial(upgrade, target).await,
             (None, None) if self.record.done_at.is_none() => {
-                return self.replace_daemon(upgrade).await.map(|()| None);
+                return self.replace_daemon(upgrade).await;
             }
             (None, None) => (Step::Done, self.left_undone(upgrade).map(str::to_owned)),
         };
@@ -296,7 +297,9 @@ impl Driver {
             tolerated = &tolerated & &self.node.health().await?.failing;
         }
         let interrupted = format!("the node or its agent stopped during the trial of {candidate}");
+        let healthy_tasks = self.node.healthy_tasks().await?;
         self.store(|record| {
+            record.healthy_tasks = healthy_tasks;
             (record.failure, record.held) = (Some(interrupted), record.held.or(Some(Formats::OWN)))
         })
         .await?;
@@ -309,7 +312,7 @@ impl Driver {
         Ok(Some(Restart { confirmed: self.node.build.clone(), trial: Some(trial) }))
     }
 
-    async fn replace_daemon(&mut self, upgrade: &Upgrade) -> Result<(), Error> {
+    async fn replace_daemon(&mut self, upgrade: &Upgrade) -> Result<Option<Restart>, Error> {
         match self.node.volumes.mirror_daemon() {
             Daemon::Unneeded | Daemon::Current | Daemon::Pinned => {
                 self.store(|record| record.done_at = Some(wall_now())).await?;
@@ -320,15 +323,35 @@ impl Driver {
                     .await
             }
             Daemon::Old if self.take_turn(upgrade, Step::Confirmed).await? => {
-                self.report(upgrade, Step::Handover, None).await;
-                if let Err(why) = self.node.volumes.replace_mirror_daemon().await {
-                    self.fail(upgrade, why.to_string()).await?;
-                }
-                self.node.is_busy.store(false, Ordering::SeqCst);
+                let restart = self.hand_over(upgrade).await?;
+                self.node.is_busy.store(restart.is_some(), Ordering::SeqCst);
+                return Ok(restart);
             }
             Daemon::Old => {}
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Replaces the mirror daemon. Rolls back if the tasks that this restarts do not return.
+    async fn hand_over(&mut self, upgrade: &Upgrade) -> Result<Option<Restart>, Error> {
+        self.report(upgrade, Step::Handover, None).await;
+        let healthy = self.node.healthy_tasks().await?;
+        if let Err(why) = self.node.volumes.replace_mirror_daemon().await {
+            return self.fail(upgrade, why.to_string()).await.map(|()| None);
+        }
+        if upgrade.action != Action::Install {
+            return Ok(None);
+        }
+        let broken = self.node.await_tasks(healthy).await?;
+        if broken.is_empty() {
+            return Ok(None);
+        }
+        let why = format!("{} did not return after the handover", few(broken).join(", "));
+        self.fail(upgrade, why).await?;
+        let is_kept = |build: &BuildId| self.node.installation.program(build).exists();
+        let Some(previous) = self.record.previous.clone().filter(is_kept) else { return Ok(None) };
+        self.store(|record| record.confirmed = record.previous.take()).await?;
+        Ok(Some(Restart { confirmed: previous, trial: None }))
     }
 
     /// Leaves this node busy if it may restart something now. Otherwise it reports `step`.

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a trial is recorded as failed before it begins, so that returning needs no write.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
+use gossip_core::slot::SlotId;
 use gossip_core::upgrade::{BuildId, Earlier, Formats};
 use serde::{Deserialize, Serialize};
 use starling_api::remote::is_older;
@@ -38,6 +40,8 @@ pub struct Record {
     /// The fields below are of this attempt.
     pub attempt: Option<u32>,
     pub earlier: Earlier,
+    /// The tasks that were healthy before the trial, each with the auction that placed it.
+    pub healthy_tasks: BTreeSet<(SlotId, u64)>,
     pub failure: Option<String>,
     pub done_at: Option<WallTime>,
     pub is_finalized: bool,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! fetching ─▶ staged ─▶ trial ─▶ confirmed ─▶ handover ─▶ done ─▶ finalized
-//!                         └─▶ failed: the guard has started the confirmed binary again
+//!                         └─▶ failed ◀───────────┘ and the earlier binary runs again
 //! ```
 //!
 //! Invariant: it runs only a binary that a key of this host has signed, or that has run here before.
@@ -14,6 +14,7 @@ mod installation;
 mod staging;
 mod trial;
 mod view;
+mod workload;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,15 +1,23 @@
 //! The agent's side of a trial. Its guard is a child process that runs the confirmed binary.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
+use gossip_core::container::NetworkSpec;
+use gossip_core::fact::ClaimState;
 use gossip_core::upgrade::BuildId;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use runtime::{
+    Container, Ids, Launch, LaunchError, Network, Place, RemoveError, Root, StartFault, TaskId,
+};
+use rustix::process::{Pid, Signal, WaitOptions, geteuid, kill_process, waitpid};
 use serde::{Deserialize, Serialize};
 use starling_api::types::upgrade::UpgradeHealth;
+use starling_core::Core;
+use tokio::sync::OnceCell;
 
-use super::Upgrades;
+use super::{Error, Upgrades};
 use crate::error::Gone;
 
 /// The variable that tells an agent on trial its guard's process id.
@@ -58,7 +66,8 @@ impl Upgrades {
         let checks = [
             ("peers", hears_peer && !self.agent.gossip.peers().is_empty()),
             ("tasks", self.starts_task().await),
-            ("containers", self.agent.facts.runs_containers),
+            ("containers", self.starts_container().await),
+            ("workload", self.keeps_workload().await?),
             ("network", self.network.works()),
             ("mirror", self.volumes.mirror_daemon_works()),
         ];
@@ -71,23 +80,76 @@ impl Upgrades {
         })
     }
 
+    /// Whether the tasks that were healthy before this agent's trial still are.
+    async fn keeps_workload(&self) -> Result<bool, Gone> {
+        if !is_guarded() {
+            return Ok(true);
+        }
+        Ok(self.broken_tasks(self.installation.record().healthy_tasks).await?.0.is_empty())
+    }
+
     async fn starts_task(&self) -> bool {
-        static HAS_STARTED: tokio::sync::OnceCell<()> = tokio::sync::OnceCell::const_new();
-        let (runtime, Ok(id)) = (&self.agent.runtime, "upgrade-check".parse::<runtime::TaskId>())
-        else {
-            return false;
-        };
+        static HAS_STARTED: OnceCell<()> = OnceCell::const_new();
         let start = async || {
-            let _none_left = runtime.remove(&id).await;
-            runtime.launch(runtime::Launch::new(id.clone(), ["/bin/sh", "-c", ":"])).await?;
-            for _ in 0..REMOVE_TRIES {
-                tokio::time::sleep(REMOVE_EVERY).await;
-                if runtime.remove(&id).await.is_ok() {
-                    break;
-                }
-            }
-            Ok::<_, runtime::LaunchError>(())
+            let id = "upgrade-check".parse::<TaskId>()?;
+            self.run_once(Launch::new(id, ["/bin/sh", "-c", ":"])).await?;
+            Ok::<_, Error>(())
         };
         HAS_STARTED.get_or_try_init(start).await.is_ok()
     }
+
+    async fn starts_container(&self) -> bool {
+        static HAS_STARTED: OnceCell<()> = OnceCell::const_new();
+        let start = async || {
+            let directory = self.agent.facts.data.join("upgrade-check");
+            let result = self.start_empty_container(&directory).await;
+            let _never_created = tokio::fs::remove_dir_all(&directory).await;
+            result.inspect_err(|error| tracing::warn!(%error, "cannot start a container"))
+        };
+        self.agent.facts.runs_containers && HAS_STARTED.get_or_try_init(start).await.is_ok()
+    }
+
+    /// Its layers are empty, so it needs no image. Only the last step of a start, which executes the
+    /// program, reports that the program is missing.
+    async fn start_empty_container(&self, directory: &Path) -> Result<(), Error> {
+        let layers = ["lower", "upper"].map(|name| directory.join(name));
+        for layer in &layers {
+            tokio::fs::create_dir_all(layer).await?;
+        }
+        let mut container = Container::new(Root::Layers(layers.into()));
+        if self.agent.runtime.support().await?.no_user_namespaces.is_some() {
+            container.ids = Ids::Host;
+        }
+        if geteuid().is_root() && self.agent.store.look(|core, _| uses_bridge(core)).await? {
+            container.network = Network::Bridge { publish: Vec::new() };
+        }
+        let mut launch = Launch::new("upgrade-check-container".parse::<TaskId>()?, ["/missing"]);
+        launch.place = Place::Container(Box::new(container));
+        match self.run_once(launch).await {
+            Ok(()) | Err(LaunchError::NotStarted { fault: StartFault::NotFound, .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Starts a task that ends at once, and removes it.
+    async fn run_once(&self, launch: Launch) -> Result<(), LaunchError> {
+        let (runtime, id) = (&self.agent.runtime, launch.id.clone());
+        let _none_left = runtime.remove(&id).await;
+        let result = runtime.launch(launch).await.map(drop);
+        for _ in 0..REMOVE_TRIES {
+            if matches!(runtime.remove(&id).await, Ok(()) | Err(RemoveError::Unknown { .. })) {
+                break;
+            }
+            tokio::time::sleep(REMOVE_EVERY).await;
+        }
+        result
+    }
+}
+
+/// Whether a container runs on this node's bridge, which shows that the host supports one.
+fn uses_bridge(core: &Core) -> bool {
+    let running = core.allocations().values().filter(|own| own.claim.state == ClaimState::Running);
+    running
+        .filter_map(|own| own.task.as_ref()?.run.container())
+        .any(|container| matches!(container.network, NetworkSpec::Bridge))
 }
