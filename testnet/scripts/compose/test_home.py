@@ -79,21 +79,26 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
         "absolute": {"volumes": [f"{cluster.write('library', {'book': ''})}:/library:ro"]},
         "missing": {"volumes": ["./missing:/missing:ro"]},
         "large": {"volumes": ["./large:/large:ro"]},
+        "in-place": {"volumes": ["./site:/site:ro"]},
         "device": {"devices": ["/dev/null:/dev/sink"]},
         "network": {"network_mode": "host"},
         "address": {"ports": [f"{n3.address}:8010:80"]},
     }
-    free = {"plain": {}, "site": {"volumes": ["./site:/site:ro"]}}
+    replace = {"x-starling": {"on-loss": "replace"}}
+    free = {"plain": {}, "site": {"volumes": ["./site:/site:ro"], **replace}}
     services = {name: service(restart="always", **keys) for name, keys in (pinned | free).items()}
     services["plain"] = server("plain", restart="always", ports=["8011:80"])
     services["once"] = service("echo run >>/data/runs", volumes=["./data:/data"])
     services["once-anywhere"] = service()
+    for name in ("doomed", "stuck"):
+        services[name] = service(restart="always", volumes=["./data:/data"])
     for checkout in (project, other):
         checkout.define(services)
     project.up()
     eventually("nodes", other.nodes, {name: ["n3"] for name in services})
     project.write({"site/page": "live"})
-    expect("the page at home", project.sh("site", "cat /site/page"), "live")
+    expect("the page in place", project.sh("in-place", "cat /site/page"), "live")
+    expect("the page at home", project.sh("site", "cat /site/page"), "shipped")
 
     def running_on(*names: str) -> set[str]:
         return {name for name, nodes in other.nodes().items() if set(nodes) & set(names)}
@@ -106,6 +111,13 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     expect("shipped targets", site["shipped"], ["/site"])
     eventually("the published port", lambda: http_get(n1.address, 8011), "plain")
     assert "n3" in str(other.error("compose", "up", "-d", "writable"))
+    for command in (["stop", "doomed"], ["down", "doomed"], ["down", "doomed"]):
+        expect(command[0], other.error("compose", *command)["code"], "may_still_run")
+    docker = cluster.docker()
+    stuck = docker.output("ps", "-aq", "--filter", "label=com.docker.compose.service=stuck")
+    for command in (["stop"], ["stop"], ["rm", "-f"], ["rm", "-f"]):
+        refused = docker.cli(*command, stuck, check=False)
+        assert refused.returncode and "n3" in refused.stderr
 
     cluster.recover()
     eventually("services back at home", lambda: running_on("n3") - set(free), set(pinned))

@@ -120,6 +120,15 @@ def test_down_keeps_volumes(cluster: Cluster) -> None:
     eventually("volumes after down -v", lambda: names_of(cluster, "volume"), ["outside"])
 
 
+def test_docker_deletes_the_volumes_of_a_removed_service(cluster: Cluster) -> None:
+    project = new_project(cluster, "held")
+    project.define({"a": service(volumes=["named:/named", "/anonymous"])}, volumes={"named": None})
+    project.up()
+    project.through("docker", "down")
+    project.through("docker", "down", "-v")
+    eventually("the named volume", lambda: "held_named" in names_of(cluster, "volume"), False)
+
+
 def test_read_only_paths_are_live_at_home(cluster: Cluster) -> None:
     project = home_project(cluster, "live")
     project.write({"site/page": "1", "one": "1", "data/sub/file": ""})

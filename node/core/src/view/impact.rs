@@ -297,6 +297,12 @@ impl<'a> Loss<'a> {
                 None => "use a replicated volume or a share",
             };
             Obstacle::new(format!("it uses {} of {}", ties.join(", "), self.name), fix)
+        } else if let Some((_, path)) = task.spec.live_paths().find(|(node, _)| *node == task.node)
+        {
+            Obstacle::new(
+                format!("it mounts {path} of {} in place", self.name),
+                task.fix("run `starling compose up --force-recreate` there"),
+            )
         } else if is_pinned {
             Obstacle::new(
                 format!("it is pinned to {}", self.name),

@@ -10,7 +10,7 @@ use gossip_core::container::{
     ProvidedMount, TIME_ZONE_FILES,
 };
 use gossip_core::id::ContentHash;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{JobSpec, OnLoss};
 use serde_json::Value;
 
 use super::Site;
@@ -40,7 +40,8 @@ pub struct LocalMount {
 pub enum LocalUse {
     /// Uploaded at each `up`, and mounted read-only on any node.
     Shipped,
-    /// Mounted as it is on the home node, and shipped for the others.
+    /// Mounted as it is on the home node, and shipped for the others. A replica that has run on the
+    /// home node stays there.
     Live,
     /// Mounted as it is, so the service stays on the node that has it.
     Bound,
@@ -88,6 +89,8 @@ pub(super) struct Mounts {
     inside: Vec<(String, MountSpec)>,
     /// Whether it runs beside the project volume in any case.
     follows: bool,
+    /// Whether it reads shipped copies on the home node too, so that a failover changes no file.
+    avoids_originals: bool,
 }
 
 struct Original {
@@ -105,7 +108,8 @@ impl Mounts {
         (site, deployed): (&Site<'_>, Option<&ProjectJob>),
         docker_access: &Value,
     ) -> Result<Self, Complaint> {
-        let (project, mut all) = (keys.project, Self::default());
+        let avoids_originals = avoids_originals(keys, site, deployed);
+        let (project, mut all) = (keys.project, Self { avoids_originals, ..Self::default() });
         for mount in &declared(keys)? {
             keys.warn_of_others(
                 "volumes",
@@ -374,9 +378,9 @@ impl Mounts {
         self.follows = site.copies > 1
             && !is_pinned
             && (needs_home || (spread == Spread::No && !has_own_volume));
-        for Original { at, bind, .. } in
-            self.originals.drain(..).filter(|_| rules == Rules::Current)
-        {
+        let uses_all = is_pinned || !self.avoids_originals;
+        let is_used = |own: &Original| rules == Rules::Current && (uses_all || own.is_needed);
+        for Original { at, bind, .. } in self.originals.drain(..).filter(is_used) {
             self.local[at].how = if is_pinned { LocalUse::Bound } else { LocalUse::Live };
             if is_pinned {
                 self.provided.retain(|copy| copy.target != bind.target());
@@ -405,6 +409,27 @@ impl Mounts {
         container.tmpfs_volumes.append(&mut self.tmpfs_volumes);
         container.live_paths = self.live.take();
     }
+}
+
+/// Whether the service is meant to fail over, and may give up the paths that it mounts in place.
+fn avoids_originals(keys: &Keys<'_>, site: &Site<'_>, deployed: Option<&ProjectJob>) -> bool {
+    let fails_over = match Spread::of(&keys.fields) {
+        Spread::Global => false,
+        Spread::Replicas | Spread::Constrained => true,
+        Spread::No => {
+            site.copies > 1 || keys.fields.get("on_loss").is_some_and(|policy| policy != "wait")
+        }
+    };
+    let in_place = deployed.filter(|job| !job.is_removed && job.spec.live_paths().next().is_some());
+    let keeps_paths = in_place.is_some_and(|ProjectJob { spec, .. }| {
+        // An unchanged file must restart nothing.
+        let was_meant_to_move = spec.on_loss == OnLoss::NeverTwice
+            || spec.abandons_volumes
+            || spec.groups.iter().all(|group| group.prefers.is_none());
+        // Another checkout lacks the edits that were made on the home node.
+        (site.keeps_placement && !site.is_at_home) || (site.keeps_released && was_meant_to_move)
+    });
+    fails_over && !keeps_paths
 }
 
 /// The service's own mounts, and those of `volumes_from`.

@@ -143,6 +143,25 @@ fn a_local_path_is_shipped_bound_or_seeded_and_keeps_its_volume() {
 }
 
 #[test]
+fn a_service_that_fails_over_reads_only_shipped_copies() {
+    for (keys, how) in [
+        ("", LocalUse::Live),
+        ("deploy: {mode: global},", LocalUse::Live),
+        ("x-starling: {on-loss: wait},", LocalUse::Live),
+        ("x-starling: {on-loss: replace},", LocalUse::Shipped),
+        ("deploy: {replicas: 2},", LocalUse::Shipped),
+        ("deploy: {placement: {constraints: [node.hostname!=h1]}},", LocalUse::Shipped),
+    ] {
+        let text = format!(
+            "services: {{a: {{image: x, restart: always, {keys} volumes: ['./conf:/conf:ro']}}}}"
+        );
+        let job = translate(&text, true, &[]).expect("translates").jobs.remove(0);
+        assert_eq!(job.local[0].how, how, "{keys}");
+        assert_eq!(job.spec.live_paths().count(), usize::from(how == LocalUse::Live), "{keys}");
+    }
+}
+
+#[test]
 fn volumes_that_services_connect_are_created_together() {
     let text = "services:\n  a: {image: x, volumes: [v1:/1]}\n  b: {image: x, volumes: \
         [v2:/2]}\n  c: {image: x, volumes: [v1:/1, v2:/2]}\n  d: {image: x, volumes: \

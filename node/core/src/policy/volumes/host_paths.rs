@@ -2,7 +2,8 @@
 //!
 //! A group with a source node is pinned, like one with a constraint. A group has none if its replicas
 //! already had data on several nodes, or if an older agent stored it. Each replica then stays where it
-//! last ran, until the user gives up that node's files.
+//! last ran, until the user gives up that node's files. So does a replica that has mounted a project's
+//! files in place, because their shipped copies lack later edits.
 
 use std::collections::BTreeSet;
 
@@ -54,6 +55,13 @@ pub(crate) fn first_node(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
 
 /// The node that a slot stays on although its group is not pinned.
 pub(crate) fn unpinned_home(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Option<NodeId> {
+    if let Some((node, _)) = spec.live_paths().next()
+        && !spec.global
+        && last_node(cluster, slot) == Some(node)
+        && !is_abandoned(cluster, &node)
+    {
+        return Some(node);
+    }
     spec.group(&slot.group)
         .filter(|group| group.source_node.is_none() && spec.is_tied_by_paths(group))?;
     let last = last_placement(cluster, slot).map(|rank| rank.node);
@@ -69,7 +77,7 @@ pub(crate) fn home(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
 
 /// Says whose paths a group uses, for a node that is not `home`.
 pub(crate) fn elsewhere(group: &GroupSpec, home: &str) -> String {
-    format!("it mounts {} of {home}", group.host_paths().next().unwrap_or_default())
+    format!("it mounts {} of {home}", group.host_paths().next().unwrap_or("files"))
 }
 
 /// Why this node must not claim the slot. A pin is a matter of eligibility instead.
@@ -82,7 +90,7 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
 pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId) -> Option<String> {
     let (home, (_, spec)) = (home(cluster, slot)?, cluster.state().spec_of(&slot.job)?);
     let (name, group) = (cluster.node_name(&home), spec.group(&slot.group)?);
-    let path = group.host_paths().next()?;
+    let path = group.host_paths().next().or_else(|| Some(spec.live_paths().next()?.1))?;
     let next = "to run elsewhere, copy the path there and select that node with a constraint";
     let state = if cluster.state().is_out(&home) {
         format!("was removed; `starling node replace {name}` restores a backup")

@@ -109,9 +109,11 @@ impl Bidding {
         {
             return Err(why);
         }
-        let group = spec
-            .group(&call.group)
-            .filter(|group| volumes::has_volumes(&spec) || spec.is_tied_by_paths(group));
+        let group = spec.group(&call.group).filter(|group| {
+            volumes::has_volumes(&spec)
+                || spec.is_tied_by_paths(group)
+                || spec.live_paths().next().is_some()
+        });
         let indices = call.indices.iter().filter(|index| held.iter().all(|(it, _)| it != index));
         if let Some(why) =
             group.and_then(|it| volumes::refusal(view.cluster, call.job, (&spec, it), indices))

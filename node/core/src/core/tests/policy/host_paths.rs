@@ -1,5 +1,6 @@
 //! Jobs stay with their host paths.
 
+use gossip_core::container::LivePaths;
 use gossip_core::fact::Grants;
 use gossip_core::schedule::Schedule;
 
@@ -119,4 +120,30 @@ fn without_a_source_node_replicas_stay_where_they_ran_until_that_node_is_removed
 #[test]
 fn the_time_zone_ties_nothing() {
     assert_eq!(submitted(reading("/etc/localtime"), None).places(), [(0, 1)]);
+}
+
+#[test]
+fn a_replica_that_reads_files_in_place_never_moves_to_their_older_copies() {
+    for is_drained in [false, true] {
+        let mut cluster = Cluster::new(&[8000, 1000, 4000]);
+        cluster.tells_adverts = true;
+        cluster.run(2000);
+        let (mut spec, node) = (reading("/srv/conf"), cluster.logs[1].node);
+        spec.groups[0].prefers = Some(node);
+        if let Program::Container(container) = &mut spec.groups[0].tasks[0].run {
+            let sources = [("/conf".to_owned(), "/srv/conf".to_owned())].into();
+            container.mounts.clear();
+            container.live_paths = Some(Box::new(LivePaths { node, sources }));
+        }
+        cluster.ask(1, Ask::Submit { job: job(), spec: Box::new(spec) });
+        cluster.run(5000);
+        assert_eq!(cluster.places(), [(1, 1)]);
+        if is_drained {
+            cluster.ask(1, drain(20_000, false));
+        } else {
+            cluster.dead.push(1);
+        }
+        cluster.run(100_000);
+        assert!(cluster.places().iter().all(|(node, _)| *node == 1), "{is_drained}");
+    }
 }
