@@ -63,6 +63,7 @@ async fn check_template(
     kubernetes.agent.check_job(principal, &mut job.spec).await?;
     crate::error::validation::check(&job.spec)?;
     if mode != WriteMode::DryRun {
+        crate::error::validation::check_values(&job.spec)?;
         reuse_images(kubernetes, principal, &mut job.spec).await?;
         manage::pin(&kubernetes.images, principal, &mut job.spec).await?;
     }

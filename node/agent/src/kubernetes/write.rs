@@ -188,6 +188,10 @@ impl<'a> Write<'a> {
             let mut job = translate(resource, &document, &snapshot.in_namespace(namespace))?;
             kubernetes.agent.check_job(principal, &mut job.spec).await?;
             crate::error::validation::check(&job.spec)?;
+            // A viewer's dry run starts from the redacted object.
+            if self.mode != WriteMode::DryRun {
+                crate::error::validation::check_values(&job.spec)?;
+            }
             warnings.append(&mut job.warnings);
             warnings.extend(job.missing.map(|what| format!("it waits to start: {what}")));
         }
