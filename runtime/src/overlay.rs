@@ -70,7 +70,8 @@ impl Shared {
         let detached = tasks.keys().try_for_each(|task| old.detach(task));
         self.loans.close();
         let new = self.loans.bridge_avoiding(avoid)?;
-        new.set_filter(&plan.filter).map_err(|error| crate::order::chain(&error))?;
+        new.set_filter(&plan.filter, Default::default())
+            .map_err(|error| crate::order::chain(&error))?;
         for id in tasks.keys().filter_map(|task| task.parse::<TaskId>().ok()) {
             let Ok(namespace) = network_namespace(&self.tasks, &self.host.boot, &id) else {
                 continue;

@@ -100,6 +100,9 @@ pub struct PortView {
     pub target: u16,
     /// `tcp` or `udp`.
     pub protocol: String,
+    /// The answering node's addresses at which it is open. `0.0.0.0` stands for all of them.
+    #[serde(default)]
+    pub open_on: Vec<Ipv4Addr>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -122,6 +125,9 @@ pub struct OverlayView {
     /// Whether idle traffic is reduced, and failures are detected later.
     #[serde(default)]
     pub metered: bool,
+    /// Whether this node opens every ingress port on all its addresses.
+    #[serde(default)]
+    pub entry_node: bool,
     /// This node's part of the subnet.
     pub block: Option<String>,
     /// `kernel` or `userspace`, once this node's tunnel runs.

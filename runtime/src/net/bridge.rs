@@ -16,6 +16,7 @@
 mod detach;
 mod filter;
 mod host;
+pub(super) mod limits;
 mod links;
 mod state;
 
@@ -28,6 +29,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use crate::container::{Protocol, Publish};
 
 use self::host::{six, without_deserted};
+use self::limits::Limits;
 use self::state::{Held, State};
 use super::addresses::{Mac, Prefix6, Subnet, choose};
 use super::executor::{Guest, Hands, StepError};
@@ -273,10 +275,10 @@ impl Bridge {
         Ok(route::set_up(&mut state.hands.links, &cable, is_connected)?)
     }
 
-    /// Enforces these policies, also for tasks that are attached later.
-    pub(crate) fn set_filter(&self, filter: &Filter) -> Result<(), StepError> {
+    /// Enforces these policies, also for tasks that are attached later, and these limits.
+    pub(crate) fn set_filter(&self, filter: &Filter, limits: Limits) -> Result<(), StepError> {
         let mut state = self.state();
-        let is_due = !state.closed && state.filter.set(filter);
+        let is_due = !state.closed && state.filter.set(filter, limits);
         if is_due { state.write_filter(&self.names, self.range(), None) } else { Ok(()) }
     }
 
@@ -440,11 +442,13 @@ impl Bridge {
             });
             steps.extend(missing.map(|redirect| Step::Publish { task: task.clone(), redirect }));
         }
+        // A port must not open before its limits are back.
+        let is_restored = state.restore_isolation(&self.names, self.range());
         for step in &steps {
             state.hands.perform(step, None)?;
         }
         flows::forget_missed(&mut state.hands.rules, &steps)?;
-        Ok(steps.len() + usize::from(state.restore_isolation(&self.names, self.range())?))
+        Ok(steps.len() + usize::from(is_restored?))
     }
 
     /// Makes these the published ports of attached tasks. A port is not interrupted, even if it moves to

@@ -15,6 +15,7 @@ pub use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ContentHash, NodeId};
+use crate::labels::Labels;
 use crate::moment::WallTime;
 use crate::object::{Blob, Kind, ObjectName};
 use crate::state::State;
@@ -31,6 +32,13 @@ pub const NETWORKS_MAX: usize = 32;
 
 /// From 12,288 nodes down to 3.
 const PREFIXES: std::ops::RangeInclusive<u8> = 8..=20;
+
+/// The label of a node that opens every ingress port on all its addresses.
+const ENTRY_LABEL: &str = "starling.entry";
+
+pub fn is_entry_node(labels: &Labels) -> bool {
+    labels.get(ENTRY_LABEL).is_some_and(|value| value.is_empty() || value == "true")
+}
 
 /// What a node publishes about its end of the overlay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -377,6 +385,13 @@ mod tests {
             last = number;
         }
         assert_eq!((taken.len(), last), (4 * 254 - 2, 700));
+    }
+
+    #[test]
+    fn only_an_empty_or_true_label_makes_an_entry_node() {
+        let is_entry = |value: &str| is_entry_node(&[(ENTRY_LABEL.into(), value.into())].into());
+        assert_eq!(["", "true", "false", "no"].map(is_entry), [true, true, false, false]);
+        assert!(!is_entry_node(&Labels::new()));
     }
 
     #[test]

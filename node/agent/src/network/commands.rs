@@ -1,11 +1,12 @@
 //! The operations on networks, services and the overlay's settings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gossip_core::container::DEFAULT_NETWORK;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{NetworkSettings, OverlaySettings};
 use gossip_core::spec::DEFAULT_NAMESPACE;
+use runtime::net::overlay::Status;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
     RouteView, ServiceView,
@@ -16,6 +17,7 @@ use starling_core::effect::{Ack, Now};
 use starling_core::view::Listing;
 
 use super::directory::{Directory, Entry, Member, container};
+use super::plan::protocol;
 use super::{NetworkManager, locked, update};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -149,9 +151,9 @@ impl NetworkManager {
             (Directory::of(reader), core.freshness(now.moment))
         };
         let (directory, view) = self.agent.store.read(look).await?;
-        let pool = locked(&self.hub.seen).status.clone().and_then(Result::ok).map(|it| it.pool);
+        let status = locked(&self.hub.seen).status.clone().and_then(Result::ok);
         let visible = directory.services.into_iter().filter(|it| principal.sees(&it.namespace));
-        let mut items: Vec<_> = visible.map(|it| service_view(it, pool.as_ref())).collect();
+        let mut items: Vec<_> = visible.map(|it| service_view(it, status.as_ref())).collect();
         items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         Ok(Listing { items, as_of: wall_now(), view })
     }
@@ -195,6 +197,7 @@ impl NetworkManager {
             acme_directory: directory.settings.acme_directory.clone(),
             acme_email: directory.settings.acme_email.clone(),
             metered: directory.settings.metered,
+            entry_node: directory.is_entry_node,
             block: directory.own_block.map(|it| directory.block(it).to_string()),
             port: status.as_ref().map(|it| it.port),
             tunnel: status.and_then(|it| it.tunnel),
@@ -284,11 +287,11 @@ fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), Netw
     all
 }
 
-fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> ServiceView {
+fn service_view(entry: Entry, status: Option<&Status>) -> ServiceView {
     let endpoints = entry.replicas.into_iter().map(|it| EndpointView {
         task: format!("{}.{}", it.job_name, it.start.index),
-        ready: pool.map_or(it.readiness != runtime::net::overlay::Readiness::No, |pool| {
-            pool.contains(&it.address)
+        ready: status.map_or(it.readiness != runtime::net::overlay::Readiness::No, |status| {
+            status.pool.contains(&it.address)
         }),
         node: it.node_name,
         address: it.address,
@@ -299,6 +302,9 @@ fn service_view(entry: Entry, pool: Option<&BTreeSet<std::net::Ipv4Addr>>) -> Se
         published: it.published,
         target: it.target,
         protocol: if it.udp { "udp" } else { "tcp" }.to_owned(),
+        open_on: status
+            .and_then(|status| status.open.get(&(protocol(it.udp), it.published)).cloned())
+            .unwrap_or_default(),
     });
     let routes = entry.routes.into_iter().map(|(it, _)| RouteView {
         host: it.host,

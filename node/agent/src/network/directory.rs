@@ -13,7 +13,9 @@ use gossip_core::health::HealthState;
 use gossip_core::id::{ContentHash, JobId, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::object::ObjectName;
-use gossip_core::overlay::{BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings};
+use gossip_core::overlay::{
+    BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings, is_entry_node,
+};
 use gossip_core::spec::{JobSpec, UID_LABEL, reference};
 use runtime::net::Subnet;
 use runtime::net::overlay::{Filter, FixedRange, Readiness};
@@ -31,6 +33,8 @@ pub(super) struct Directory {
     pub(super) settings: OverlaySettings,
     pub(super) own_block: Option<u32>,
     pub(super) is_removed: bool,
+    /// Whether this node opens every ingress port on all its addresses.
+    pub(super) is_entry_node: bool,
     /// Whether this node has no block, although one is free.
     pub(super) awaits_block: bool,
     /// What this node's card says now.
@@ -187,6 +191,7 @@ impl Directory {
             pod_labels,
             own_block: blocks.get(&me).copied(),
             is_removed: state.is_out(&me),
+            is_entry_node: state.node(&me).is_some_and(|card| is_entry_node(&card.labels)),
             awaits_block: !blocks.contains_key(&me) && own.is_none_or(|card| card.block.is_some()),
             own_report: own.map(OverlayCard::report),
             excluded,

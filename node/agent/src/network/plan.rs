@@ -1,8 +1,8 @@
 //! Turns the directory into the daemon's plan, adding what only this node knows: the addresses at
 //! which it reaches its peers, withdrawn replicas, and decrypted certificates.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use gossip::Transport;
@@ -79,10 +79,37 @@ pub(super) fn of(
             .map(|network| runtime::net::Subnet::around(network.addr(), network.prefix_len()))
             .collect(),
         plain_ports: directory.plain_ports.clone(),
+        limited_ports: limited_ports(directory),
         floating: directory.floating.plan(),
         filter: directory.filter.clone(),
         api_port: *locked(&manager.hub.api_port),
     }
+}
+
+/// The ingress ports of the services that have no replica here, with the addresses of their nodes.
+fn limited_ports(directory: &Directory) -> BTreeMap<(Protocol, u16), BTreeSet<Ipv4Addr>> {
+    let is_limited = |entry: &&Entry| {
+        !directory.is_entry_node
+            && !entry.ingress.is_empty()
+            && !entry.replicas.iter().any(|replica| replica.is_local)
+    };
+    let mut all = BTreeMap::new();
+    for entry in directory.services.iter().filter(is_limited) {
+        let runs = |peer: &&Member| {
+            let block = directory.block(peer.block);
+            entry.replicas.iter().any(|replica| block.contains(replica.address))
+        };
+        // A connection's source may be a NAT router, whose subnet the node is not in.
+        let stated = directory.peers.iter().filter(runs).flat_map(|peer| &peer.addresses);
+        let nodes = BTreeSet::from_iter(stated.filter_map(|address| match host(address)? {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        }));
+        for port in &entry.ingress {
+            all.insert((protocol(port.udp), port.published), nodes.clone());
+        }
+    }
+    all
 }
 
 pub(super) fn protocol(is_udp: bool) -> Protocol {

@@ -10,7 +10,7 @@ use gossip_core::container::{IngressPort, PortSpec};
 pub enum Ports {
     /// On the node of each replica: the first of a range, and its length.
     Node(PortSpec, usize),
-    /// On every node.
+    /// Also through the nodes that run no replica.
     Ingress(IngressPort),
 }
 

@@ -1,5 +1,6 @@
 //! `starling network`: networks, service names, and the state and settings of the cluster network.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -8,7 +9,7 @@ use gossip_core::spec::reference;
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::job::container::pair;
 use starling_api::network::{
-    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
+    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, PortView, ServiceView,
 };
 use starling_api::text::segment;
 use starling_api::types::Complaint;
@@ -196,7 +197,8 @@ fn networks(all: &Listing<NetworkView>) -> Table {
 }
 
 fn services(all: &Listing<ServiceView>) -> Table {
-    let mut table = Table::new(["NAME", "ADDRESS", "READY", "NETWORKS", "ALIASES", "INGRESS"]);
+    let mut table =
+        Table::new(["NAME", "ADDRESS", "READY", "NETWORKS", "ALIASES", "INGRESS", "OPEN HERE"]);
     for it in &all.items {
         let ports =
             it.ports.iter().map(|it| format!("{}->{}/{}", it.published, it.target, it.protocol));
@@ -216,9 +218,18 @@ fn services(all: &Listing<ServiceView>) -> Table {
             it.networks.join(", "),
             it.aliases.join(", "),
             ports.chain(routes).collect::<Vec<_>>().join(", "),
+            open_here(&it.ports),
         ]);
     }
-    table.without_empty("ALIASES")
+    table.without_empty("ALIASES").without_empty("OPEN HERE")
+}
+
+/// The addresses of this node at which a service's ingress ports are open.
+fn open_here(ports: &[PortView]) -> String {
+    let addresses: BTreeSet<_> = ports.iter().flat_map(|port| &port.open_on).collect();
+    let closed = ports.iter().filter(|port| port.open_on.is_empty());
+    let closed = closed.map(|port| format!("{}/{} closed", port.published, port.protocol));
+    Vec::from_iter(addresses.iter().map(ToString::to_string).chain(closed)).join(", ")
 }
 
 fn status(view: OverlayView, out: Output) -> Result<(), Failed> {
@@ -238,6 +249,10 @@ fn status(view: OverlayView, out: Output) -> Result<(), Failed> {
         "routes   HTTP on port {}, HTTPS on port {}",
         view.http_port, view.https_port
     ))?;
+    out.line(match view.entry_node {
+        true => "ingress  entry node: all ports are open on all addresses",
+        false => "ingress  ports of other nodes' services: shared subnets and floating addresses",
+    })?;
     if view.metered {
         out.line("links    metered")?;
     }

@@ -38,7 +38,7 @@ pub(crate) struct ContainerArgs {
     publish_not_ready: bool,
     /// Publish a port or range: [IP:][HOST:]CONTAINER[/udp]. Without HOST the node chooses a port,
     /// which `starling ps` shows
-    /// (published=8080,target=80,mode=ingress opens a port on every node)
+    /// (published=8080,target=80,mode=ingress also opens it on the LAN's other nodes)
     #[arg(short, long, value_name = "PORTS", value_parser = ports,
         help_heading = "Container")]
     publish: Vec<Ports>,

@@ -1,13 +1,15 @@
 //! Enforces network policies on the bridge: for outbound connections and for published ports.
 //!
-//! The rules are in an `inet` table of the host, which exists only during a drill or while an isolated
-//! pod is on the bridge. They rely on `isolation`, which keeps a pod from using another source address.
+//! The rules are in an `inet` table of the host, which exists only during a drill, while an isolated
+//! pod is on the bridge, or while a port has `limits`. They rely on `isolation`, which keeps a pod from
+//! using another source address.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_netfilter::NetfilterProtoFamily::Inet;
 use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PreRouting};
 
+use super::limits::{self, Limits};
 use crate::net::addresses::{Prefix6, Subnet};
 use crate::net::expression::{Must, Rule};
 use crate::net::nft::{self, DSTNAT, FILTER, Table};
@@ -25,16 +27,17 @@ const ICMPV6: u8 = 58;
 pub(super) struct BridgeFilter {
     /// `None` before the first plan. Until then, the rules of an earlier agent stay.
     wanted: Option<Filter>,
+    limits: Limits,
     /// `None` if the kernel's rules are unknown.
     written: Option<Ruleset>,
 }
 
 impl BridgeFilter {
     /// Returns whether a write is due.
-    pub(super) fn set(&mut self, filter: &Filter) -> bool {
-        let is_new = self.wanted.as_ref() != Some(filter);
+    pub(super) fn set(&mut self, filter: &Filter, limits: Limits) -> bool {
+        let is_new = self.wanted.as_ref() != Some(filter) || self.limits != limits;
         if is_new {
-            self.wanted = Some(filter.clone());
+            (self.wanted, self.limits) = (Some(filter.clone()), limits);
         }
         is_new || self.written.is_none()
     }
@@ -68,7 +71,8 @@ impl BridgeFilter {
                 six.extend(prefix.map(|prefix| (*pod, IpAddr::V6(prefix.nth(number)))));
             }
         }
-        let wanted = rules(filter, &names.bridge, &four, &six);
+        let mut wanted = rules(filter, &names.bridge, &four, &six);
+        limits::add_rules(&mut wanted, &self.limits, &names.bridge);
         if self.written.as_ref() == Some(&wanted) {
             return Ok(());
         }

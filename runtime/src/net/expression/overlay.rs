@@ -27,6 +27,10 @@ const CT_INVALID: u32 = 1;
 const CT_UNTRACKED: u32 = 1 << 6;
 const CT_DIRECTION: u32 = 1;
 const CT_ORIGINAL: u8 = 0;
+/// The keys of a connection's destination, and the attribute that chooses a direction for them.
+const CT_PORT: u32 = 12;
+const CT_ADDRESS: u32 = 20;
+const CT_OF_DIRECTION: u16 = 3;
 const NAT_SOURCE: u32 = 0;
 const LOOKUP_INVERTED: u32 = 1;
 
@@ -99,6 +103,10 @@ impl Rule {
         self.load_meta(MetaKey::Iifgroup).compare(Must::Be, group.to_ne_bytes().into())
     }
 
+    pub(in crate::net) fn input_index(self, index: u32) -> Self {
+        self.load_meta(MetaKey::Iif).compare(Must::Be, index.to_ne_bytes().into())
+    }
+
     pub(in crate::net) fn ether_type(self, kind: u16) -> Self {
         self.load(LINK_HEADER, ETHER_TYPE, 2).compare(Must::Be, kind.to_be_bytes().into())
     }
@@ -124,6 +132,29 @@ impl Rule {
     pub(in crate::net) fn original_direction(mut self) -> Self {
         self.0.push(other("ct", &[(CT_DREG, 1), (CT_KEY, CT_DIRECTION)]));
         self.compare(Must::Be, vec![CT_ORIGINAL])
+    }
+
+    /// The connection was opened to this IPv4 port, before any translation.
+    pub(in crate::net) fn for_original_port(self, protocol: Protocol, port: u16) -> Self {
+        let rule = self.ip_version(Family::V4).ip_protocol(number(protocol));
+        rule.load_original(CT_PORT).compare(Must::Be, port.to_be_bytes().into())
+    }
+
+    /// The connection was opened to this address, before any translation.
+    pub(in crate::net) fn for_original_address(self, address: Ipv4Addr) -> Self {
+        self.load_original(CT_ADDRESS).compare(Must::Be, address.octets().into())
+    }
+
+    fn load_original(mut self, key: u32) -> Self {
+        self.0.push(Expressions::Other {
+            expression_type: "ct".to_owned(),
+            attributes: vec![
+                DefaultNla::new(CT_DREG, 1_u32.to_be_bytes().into()),
+                DefaultNla::new(CT_KEY, key.to_be_bytes().into()),
+                DefaultNla::new(CT_OF_DIRECTION, vec![CT_ORIGINAL]),
+            ],
+        });
+        self
     }
 
     pub(in crate::net) fn ip_version(self, family: Family) -> Self {

@@ -9,6 +9,8 @@ use super::plan::{Plan, Status};
 use super::session::UPLINK_TASK;
 use crate::container::{Protocol, Publish};
 use crate::net::Ports;
+use crate::net::bridge::limits::{Limits, entrances};
+use crate::net::route::Address;
 use crate::order::chain;
 
 /// A child that was just forked still has a copy of a socket that this process has closed.
@@ -25,6 +27,30 @@ impl HostPorts {
             all.entry(task.clone()).or_default().push(publish.clone());
         }
         all
+    }
+
+    /// The limits of the held ports on a host with these addresses. Reports where each port is open.
+    pub(super) fn limits(&self, plan: &Plan, own: &[Address], status: &mut Status) -> Limits {
+        let floating = Vec::from_iter(plan.floating.iter().map(|floating| floating.address));
+        let mut limits = Limits::new();
+        for port in self.0.keys() {
+            let Some(nodes) = plan.limited_ports.get(port) else {
+                status.open.insert(*port, vec![Ipv4Addr::UNSPECIFIED]);
+                continue;
+            };
+            let entrances = entrances(own, nodes, &floating);
+            let addresses = entrances.iter().map(|entrance| entrance.address);
+            let held = addresses.filter(|address| own.iter().any(|own| own.address == *address));
+            status.open.insert(*port, [Ipv4Addr::LOCALHOST].into_iter().chain(held).collect());
+            limits.insert(*port, entrances);
+        }
+        limits
+    }
+
+    /// For a host that cannot enforce their limits.
+    pub(super) fn release_limited(&mut self, plan: &Plan, status: &mut Status) {
+        self.0.retain(|port, _| !plan.limited_ports.contains_key(port));
+        status.open.retain(|port, _| self.0.contains_key(port));
     }
 
     /// Reports the ports that something else has. `task_at` finds a task on the bridge by its overlay address.

@@ -103,6 +103,10 @@ pub struct Plan {
     /// The ports that this node's tasks publish themselves. Ingress leaves them alone.
     #[serde(skip)]
     pub plain_ports: BTreeSet<(Protocol, u16)>,
+    /// The ingress ports that are not open on all addresses, each with the addresses of the nodes that
+    /// run its service. The bridge enforces this.
+    #[serde(skip)]
+    pub limited_ports: BTreeMap<(Protocol, u16), BTreeSet<Ipv4Addr>>,
     pub floating: Vec<Floating>,
     pub is_metered: bool,
     pub filter: Filter,
@@ -169,7 +173,7 @@ pub struct Service {
     pub alias_networks: BTreeMap<String, BTreeSet<String>>,
     /// The ports that SRV records name.
     pub ports: BTreeSet<(Protocol, u16)>,
-    /// Host ports that lead to it from every node.
+    /// Host ports that lead to it.
     pub ingress: Vec<Publish>,
     pub replicas: Vec<Replica>,
     /// Set if its replicas are those of other services. Its name then hides theirs.
@@ -338,6 +342,9 @@ pub struct Status {
     /// fills this in.
     #[serde(skip)]
     pub closed: std::collections::BTreeMap<(Protocol, u16), String>,
+    /// The addresses at which each ingress port is open, with 0.0.0.0 for all. The agent fills this in.
+    #[serde(skip)]
+    pub open: BTreeMap<(Protocol, u16), Vec<Ipv4Addr>>,
     /// The host's routes that overlap the range. The agent fills this in.
     #[serde(skip)]
     pub host_networks: BTreeSet<Subnet>,

@@ -27,8 +27,8 @@ use super::host_routes::HostRoutes;
 use super::plan::{Config, FixedRange, Plan, Request, Start, Status, Update};
 use super::router::{self, UPLINK};
 use crate::container::Publish;
-use crate::net::route::{self, Host};
-use crate::net::wire::Wire;
+use crate::net::route::{self, Address, Host};
+use crate::net::wire::{Wire, WireError};
 use crate::net::{Bridge, Subnet, executor};
 use crate::order::{self, chain};
 
@@ -133,6 +133,8 @@ pub(crate) struct Session {
     /// The numbers whose subnets have changed since they were plugged in.
     outdated: BTreeSet<u32>,
     ports: HostPorts,
+    /// The host's addresses, as of the last audit.
+    addresses: Vec<Address>,
     /// The router's address on the bridge, once the host's routes lead there.
     uplink: Option<Ipv4Addr>,
     routes: HostRoutes,
@@ -192,6 +194,7 @@ impl Session {
             fixed: BTreeMap::new(),
             outdated: BTreeSet::new(),
             ports,
+            addresses: host_addresses().map_err(|error| chain(&error))?,
             uplink: None,
             routes: HostRoutes::default(),
             audit,
@@ -256,13 +259,6 @@ impl Session {
             Request::Status
         };
         let mut status = self.daemon.ask(&request)?;
-        if let Err(error) = bridge.set_filter(&plan.filter) {
-            status.warnings.push(format!(
-                "NetworkPolicies do not cover outbound connections and host ports: {}; fix: \
-                 modprobe nf_tables, with CONFIG_NF_TABLES_INET",
-                chain(&error)
-            ));
-        }
         let before = self.published();
         let task_at = |address| {
             let (task, _) = self
@@ -272,6 +268,16 @@ impl Session {
             bridge.address_of(task).map(|_| task.clone())
         };
         self.ports.hold(&plan, task_at, &mut status);
+        let limits = self.ports.limits(&plan, &self.addresses, &mut status);
+        if let Err(error) = bridge.set_filter(&plan.filter, limits) {
+            self.ports.release_limited(&plan, &mut status);
+            status.warnings.push(format!(
+                "NetworkPolicies do not cover outbound connections and host ports, and the ingress \
+                 ports of other nodes' services are closed: {}; fix: modprobe nf_tables, with \
+                 CONFIG_NF_TABLES_INET",
+                chain(&error)
+            ));
+        }
         if is_new {
             self.set_fixed(&plan, bridge.subnet());
         }
@@ -306,6 +312,7 @@ impl Session {
     fn audit(&mut self, bridge: &Bridge) -> Result<Ipv4Addr, Box<dyn Error>> {
         self.audit.begin(self.uplink.is_none());
         self.uncabled = bridge.restore_links_by(|wire| self.audit.host.look(wire))?;
+        self.addresses = host_addresses()?;
         self.uncabled.retain(|task| task != UPLINK_TASK);
         let router = self.audit.router.look(&mut self.wire)?;
         self.plugged = router::plugged(&router, self.config.block);
@@ -425,6 +432,10 @@ impl Session {
         self.plugged.insert(task.to_owned(), number);
         Ok(self.config.block.nth(number))
     }
+}
+
+fn host_addresses() -> Result<Vec<Address>, WireError> {
+    route::addresses(&mut Wire::open(NETLINK_ROUTE)?)
 }
 
 /// Removes the router's port of the bridge, and the host's routes through it.

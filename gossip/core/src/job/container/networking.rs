@@ -51,7 +51,7 @@ pub struct Networking {
     pub addresses: BTreeMap<String, Ipv4Addr>,
 }
 
-/// A port that is open on every node.
+/// A port that leads to a ready replica, also from the nodes that run none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IngressPort {
     pub published: u16,

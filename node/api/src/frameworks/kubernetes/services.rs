@@ -63,7 +63,7 @@ pub struct Port {
     pub port: u16,
     pub target: u16,
     pub udp: bool,
-    /// The ports of every node that lead to it.
+    /// The ingress ports that lead to it.
     pub published: Vec<u16>,
 }
 

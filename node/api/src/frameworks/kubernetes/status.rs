@@ -71,11 +71,18 @@ impl Snapshot {
             .into_values()
     }
 
-    fn load_balancer(&self, is_public: bool) -> Value {
+    /// A `service` with pods is certain to answer only on their nodes and on entry nodes.
+    fn load_balancer(&self, is_public: bool, service: Option<&ServiceView>) -> Value {
+        let pods = service.map_or(&[][..], |service| &service.endpoints);
+        let answers = |node: &NodeView| {
+            pods.is_empty()
+                || gossip_core::overlay::is_entry_node(&node.labels)
+                || pods.iter().any(|pod| pod.node == node.name)
+        };
         let nodes = self
             .nodes
             .iter()
-            .filter(|node| self.floating.is_empty() && node.is_reachable())
+            .filter(|node| self.floating.is_empty() && node.is_reachable() && answers(node))
             .filter_map(nodes::address);
         let addresses: Vec<_> = self
             .floating
@@ -377,23 +384,22 @@ impl Snapshot {
                 json!({ "phase": storage::phase(&object, claims) })
             }
             (Resource::Service, _) => {
-                if let Some(found) = self
+                let service = self
                     .services
                     .iter()
-                    .find(|it| it.selects && it.name == name && it.namespace == namespace)
-                    .filter(|_| {
-                        object["spec"]["clusterIP"] != "None"
-                            && object["spec"]["type"] != "ExternalName"
-                    })
-                {
+                    .find(|it| it.selects && it.name == name && it.namespace == namespace);
+                if let Some(found) = service.filter(|_| {
+                    object["spec"]["clusterIP"] != "None"
+                        && object["spec"]["type"] != "ExternalName"
+                }) {
                     (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) =
                         (json!(found.address), json!([found.address]));
                 }
-                self.load_balancer(object["spec"]["type"] == "LoadBalancer")
+                self.load_balancer(object["spec"]["type"] == "LoadBalancer", service)
             }
             (Resource::StatefulSet, _) => Members::of(&document.value, pods, self.now).status(),
             (Resource::DisruptionBudget, _) => self.budget_status(&object, pods),
-            (Resource::Ingress, _) => self.load_balancer(true),
+            (Resource::Ingress, _) => self.load_balancer(true, None),
             (Resource::Namespace, _) => json!({ "phase": "Active" }),
             _ => Value::Null,
         };

@@ -19,7 +19,8 @@ use crate::cli::output::{Format, Output};
 use crate::client::{Client, Patience};
 
 pub(super) const LABEL_EXAMPLES: &str = "Constraints select nodes by label. Label changes do \
-    not move running tasks.\n\n\
+    not move running tasks. A node with the label starling.entry opens every ingress port on all its \
+    addresses.\n\n\
     Examples:\n  \
     starling node label h2 zone=attic usb\n  \
     starling node label h2 --rm usb\n  \

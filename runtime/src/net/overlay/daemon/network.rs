@@ -293,6 +293,7 @@ impl Network {
             port: self.mesh.port,
             links: self.mesh.paths.clone(),
             closed: std::collections::BTreeMap::new(),
+            open: std::collections::BTreeMap::new(),
             pool: self
                 .balancer
                 .pools()

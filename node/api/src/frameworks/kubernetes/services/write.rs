@@ -206,7 +206,7 @@ fn has_distinct_names(spec: &Value) -> bool {
 }
 
 /// A port keeps the node port that its name had, or its number if names are ambiguous. A
-/// LoadBalancer gets no new ones, because its own ports are open on every node.
+/// LoadBalancer gets no new ones, because its own ports are ingress ports.
 fn assign_node_ports(spec: &mut Value, old: Option<&Value>, uid: &str) {
     let (given, is_unset) = (node_ports(spec), |port: &Value| number(&port["nodePort"]).is_none());
     let old = old.filter(|old| is_external(old) && is_external(spec));
