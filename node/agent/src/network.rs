@@ -20,6 +20,7 @@ mod plan;
 mod pods;
 mod policies;
 mod ports;
+pub(crate) mod restrictions;
 mod selectors;
 mod subnets;
 mod withdrawal;

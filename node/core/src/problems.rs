@@ -95,6 +95,7 @@ codes! {
     BackupDamaged "backup_damaged" Critical 0,
     TunnelDown "tunnel_down" Critical 0,
     PortTaken "port_taken" Critical 3,
+    IngressRestricted "ingress_restricted" Critical 0,
     TaskCrashing "task_crashing" Critical 0,
     TaskFailed "task_failed" Critical 10,
     TaskUnhealthy "task_unhealthy" Critical 0,

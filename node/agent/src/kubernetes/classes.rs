@@ -7,7 +7,7 @@ use starling_api::frameworks::document::Document;
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::notes::Notes;
 use starling_api::frameworks::kubernetes::storage::{self, Export};
-use starling_api::frameworks::kubernetes::{Resource, is_terminating, meta, services};
+use starling_api::frameworks::kubernetes::{Resource, is_terminating, meta, protection, services};
 use starling_api::types::Complaint;
 
 use super::read::documents;
@@ -175,7 +175,7 @@ pub(super) async fn bind_claim(
     Ok(warnings)
 }
 
-/// Decides who serves an Ingress. Returns warnings.
+/// Decides who serves an Ingress, and refuses what the built-in proxy must not serve. Returns warnings.
 pub(super) async fn bind_ingress(
     kubernetes: &Kubernetes,
     ingress: &Value,
@@ -189,6 +189,9 @@ pub(super) async fn bind_ingress(
         // Without its controller's authentication, it must not be served.
         None => name.is_some() && notes.foreign_class.as_deref() == name,
     };
+    if !is_foreign && let Some(why) = protection::of_ingress(ingress, class.is_some()) {
+        return Err(Bad::Invalid(format!("{why}; {}", protection::INGRESS_HINT)).into());
+    }
     notes.foreign_class = name.filter(|_| is_foreign).map(str::to_owned);
     Ok(match (is_foreign, class) {
         (false, _) => services::ingress_warnings(ingress, class.is_some()),

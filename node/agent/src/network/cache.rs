@@ -23,10 +23,11 @@ use super::pods::{are_selectable, has_any};
 use crate::store::{Addresses, Changes, Reader, Watch};
 
 /// The documents that the directory reads, apart from the labels of Pods and Namespaces.
-const COLLECTIONS: [Collection; 4] = [
+const COLLECTIONS: [Collection; 5] = [
     Collection::Attachments,
     Collection::Kubernetes(Resource::Service),
     Collection::Kubernetes(Resource::Ingress),
+    Collection::Kubernetes(Resource::IngressClass),
     Collection::Kubernetes(Resource::NetworkPolicy),
 ];
 

@@ -83,6 +83,7 @@ impl Exclusions {
                 service: Ipv4Addr::UNSPECIFIED,
                 port: 0,
                 requires_tls: false,
+                is_forbidden: false,
                 certificate: None,
             });
         }

@@ -18,6 +18,7 @@ use starling_core::view::Listing;
 
 use super::directory::{Directory, Entry, Member, container};
 use super::plan::protocol;
+use super::restrictions::Forbidden;
 use super::{NetworkManager, locked, update};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -153,7 +154,9 @@ impl NetworkManager {
         let (directory, view) = self.agent.store.read(look).await?;
         let status = locked(&self.hub.seen).status.clone().and_then(Result::ok);
         let visible = directory.services.into_iter().filter(|it| principal.sees(&it.namespace));
-        let mut items: Vec<_> = visible.map(|it| service_view(it, status.as_ref())).collect();
+        let mut items: Vec<_> = visible
+            .map(|entry| service_view(entry, &directory.forbidden, status.as_ref()))
+            .collect();
         items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         Ok(Listing { items, as_of: wall_now(), view })
     }
@@ -287,7 +290,14 @@ fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), Netw
     all
 }
 
-fn service_view(entry: Entry, status: Option<&Status>) -> ServiceView {
+fn service_view(entry: Entry, forbidden: &Forbidden, status: Option<&Status>) -> ServiceView {
+    let served = entry.routes.iter().filter(|(route, _)| !forbidden.contains(&entry, &route.host));
+    let routes = Vec::from_iter(served.map(|(route, _)| RouteView {
+        host: route.host.clone(),
+        path: route.path.clone(),
+        port: route.port,
+        tls: route.tls.as_ref().map(ToString::to_string),
+    }));
     let endpoints = entry.replicas.into_iter().map(|it| EndpointView {
         task: format!("{}.{}", it.job_name, it.start.index),
         ready: status.map_or(it.readiness != runtime::net::overlay::Readiness::No, |status| {
@@ -306,12 +316,6 @@ fn service_view(entry: Entry, status: Option<&Status>) -> ServiceView {
             .and_then(|status| status.open.get(&(protocol(it.udp), it.published)).cloned())
             .unwrap_or_default(),
     });
-    let routes = entry.routes.into_iter().map(|(it, _)| RouteView {
-        host: it.host,
-        path: it.path,
-        port: it.port,
-        tls: it.tls.map(|it| it.to_string()),
-    });
     let own = format!("{}/", entry.namespace);
     ServiceView {
         networks: entry
@@ -322,7 +326,7 @@ fn service_view(entry: Entry, status: Option<&Status>) -> ServiceView {
         aliases: entry.aliases.into_iter().collect(),
         selects: entry.selection.is_some(),
         ports: ports.collect(),
-        routes: routes.collect(),
+        routes,
         address: entry.address,
         endpoints,
         name: entry.name,

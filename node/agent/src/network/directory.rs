@@ -24,6 +24,7 @@ use starling_core::Core;
 use super::attachments::Attachments;
 use super::catch_all::Exclusions;
 use super::pods::{self, StoredLabels};
+use super::restrictions::Forbidden;
 use super::{Leaving, acme, floating, policies, ports, selectors};
 use crate::objects::StoredValue;
 use crate::store::{Addresses, Reader};
@@ -54,6 +55,7 @@ pub(super) struct Directory {
     pub(super) filter: Filter,
     pub(super) pod_labels: StoredLabels,
     pub(super) exclusions: Exclusions,
+    pub(super) forbidden: Forbidden,
     pub(super) acme_account: Option<StoredValue>,
     /// See [`Attachments::outside_access`].
     pub(super) outside_access: Vec<(runtime::TaskId, bool)>,
@@ -186,6 +188,7 @@ impl Directory {
             blocks.iter().filter_map(member).partition(|_| !services.is_empty());
         Self {
             exclusions: Exclusions::of(reader, &services),
+            forbidden: Forbidden::of(reader),
             has_only_host_pods,
             filter,
             pod_labels,

@@ -169,6 +169,7 @@ fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) ->
                 service: entry.address,
                 port: route.port,
                 requires_tls,
+                is_forbidden: directory.forbidden.contains(entry, &route.host),
                 certificate,
             });
         }

@@ -10,6 +10,7 @@ pub mod machinery;
 pub mod network_policy;
 pub mod notes;
 pub mod pod;
+pub mod protection;
 pub mod rbac;
 pub mod secrets;
 pub mod selector;

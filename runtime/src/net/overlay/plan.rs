@@ -13,7 +13,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 8;
+const PROTOCOL: u32 = 9;
 
 /// Raise it when a daemon cannot use the interfaces and routes of an earlier one.
 const LAYOUT: u32 = 1;
@@ -265,6 +265,8 @@ pub struct HttpRoute {
     pub service: Ipv4Addr,
     pub port: u16,
     pub requires_tls: bool,
+    /// Every request gets 403.
+    pub is_forbidden: bool,
     /// The chain and the private key, as PEM.
     pub certificate: Option<String>,
 }

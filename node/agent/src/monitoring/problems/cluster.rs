@@ -45,6 +45,7 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
     all.extend(clocks(core));
     all.extend(crate::upgrades::conditions(core));
     all.extend(crate::jobs::conflicts::conditions(reader));
+    all.extend(crate::network::restrictions::conditions(reader));
     all.extend(crate::volumes::problems::conditions(core));
     all.extend(crate::projects::impact::conditions(reader));
     all.extend(crate::objects::commands::missing_objects(core));

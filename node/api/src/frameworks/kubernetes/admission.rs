@@ -7,8 +7,8 @@ use super::machinery::managed::{self, Manager};
 use super::machinery::{defaults, schema, validation};
 use super::notes::{Notes, REVISION};
 use super::{
-    Resource, TASK_ANNOTATION, annotate, applied, entries, meta, network_policy, rbac, secrets,
-    services, stateful, storage, uid_of,
+    Resource, TASK_ANNOTATION, annotate, applied, entries, meta, network_policy, protection, rbac,
+    secrets, services, stateful, storage, uid_of,
 };
 use crate::frameworks::json::{Bad, Field};
 use crate::times::timestamp;
@@ -127,6 +127,7 @@ fn ignored_settings(sent: &Value, old: Option<&Value>) -> Vec<String> {
 
 /// Refuses or warns of what Kubernetes accepts and Starling lacks. Pod templates are checked later.
 fn check_support(resource: Resource, object: &Value) -> Result<Vec<String>, Bad> {
+    protection::check(resource, object)?;
     let mut warnings = Vec::new();
     let mut warn_of = |pointer: &str, why: &str| {
         warnings.extend(

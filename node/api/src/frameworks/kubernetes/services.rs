@@ -29,7 +29,7 @@ const ISSUER_ANNOTATIONS: [&str; 3] =
     ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer", "kubernetes.io/tls-acme"];
 
 /// An annotation is meant for an ingress controller if its prefix contains one of these.
-const CONTROLLERS: [&str; 12] = [
+pub(super) const CONTROLLERS: [&str; 12] = [
     "ingress",
     "nginx",
     "traefik",
@@ -42,18 +42,6 @@ const CONTROLLERS: [&str; 12] = [
     "gke",
     "cert-manager",
     "external-dns",
-];
-/// An annotation probably restricts access if its name contains one of these.
-const RESTRICTIONS: [&str; 9] = [
-    "auth",
-    "allow",
-    "deny",
-    "whitelist",
-    "source-range",
-    "middleware",
-    "plugin",
-    "jwt",
-    "snippet",
 ];
 
 /// A port of a Service, with its target resolved.
@@ -224,10 +212,9 @@ pub fn complete_class(ingress: &mut Value, stored: Option<&Value>, classes: &[&V
 
 /// Names what has no effect on the built-in proxy.
 pub fn ingress_warnings(ingress: &Value, has_stored_class: bool) -> Vec<String> {
-    let mentions = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(*word));
     let mut warnings = Vec::new();
     for (key, _) in entries(&ingress["metadata"]["annotations"]) {
-        let Some((prefix, name)) = key.split_once('/') else { continue };
+        let Some((prefix, _)) = key.split_once('/') else { continue };
         if ISSUER_ANNOTATIONS.contains(&key.as_str()) {
             let mut hosts = items(&ingress["spec"]["tls"])
                 .flat_map(|tls| items(&tls["hosts"]))
@@ -241,13 +228,8 @@ pub fn ingress_warnings(ingress: &Value, has_stored_class: bool) -> Vec<String> 
             continue;
         }
         let is_legacy = key.starts_with("kubernetes.io/ingress.");
-        if is_legacy || mentions(prefix, &CONTROLLERS) || name.starts_with("auth-") {
-            let risk = if mentions(name, &RESTRICTIONS) {
-                "; the routes are open to every client, without authentication"
-            } else {
-                ""
-            };
-            warnings.push(format!("metadata.annotations[{key}]: it has no effect{risk}"));
+        if is_legacy || CONTROLLERS.iter().any(|controller| prefix.contains(controller)) {
+            warnings.push(format!("metadata.annotations[{key}]: it has no effect"));
         }
     }
     if !has_stored_class
@@ -270,7 +252,7 @@ mod tests {
         let annotations = json!({
             "kubectl.kubernetes.io/last-applied-configuration": "{}",
             "meta.helm.sh/release-name": "web",
-            "nginx.ingress.kubernetes.io/auth-type": "basic",
+            "nginx.ingress.kubernetes.io/proxy-body-size": "1g",
         });
         let warnings = ingress_warnings(
             &json!({
@@ -280,6 +262,6 @@ mod tests {
             false,
         );
         assert_eq!(warnings.len(), 2);
-        assert!(warnings[0].contains("auth-type") && warnings[0].ends_with("authentication"));
+        assert!(warnings[0].contains("proxy-body-size"));
     }
 }

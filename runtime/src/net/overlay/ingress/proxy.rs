@@ -120,6 +120,9 @@ impl Proxy {
         let Some(target) = target else {
             return text(StatusCode::NOT_FOUND, "no route for this host and path\n");
         };
+        if target.is_forbidden {
+            return text(StatusCode::FORBIDDEN, "this route is closed\n");
+        }
         if target.requires_tls && !client.is_tls {
             return redirect(&routes, &host, request.uri());
         }

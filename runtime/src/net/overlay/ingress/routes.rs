@@ -39,6 +39,7 @@ pub(super) struct Target {
     path: String,
     is_exact: bool,
     pub(super) requires_tls: bool,
+    pub(super) is_forbidden: bool,
     replicas: Vec<Authority>,
     turn: AtomicUsize,
 }
@@ -80,6 +81,7 @@ impl Routes {
                 path: route.path.clone(),
                 is_exact: route.is_exact,
                 requires_tls: route.requires_tls,
+                is_forbidden: route.is_forbidden,
                 replicas: pools
                     .get(&route.service)
                     .into_iter()
@@ -193,6 +195,7 @@ mod tests {
                 service: Ipv4Addr::LOCALHOST,
                 port: 80,
                 requires_tls: true,
+                is_forbidden: false,
                 certificate: Some(pem.to_owned()),
             };
             let ingress = Ingress { routes: vec![route], ..Ingress::default() };
@@ -224,6 +227,7 @@ mod tests {
             service,
             port,
             requires_tls: false,
+            is_forbidden: false,
             certificate: None,
         };
         let ingress = Ingress { routes: (1..).zip(all).map(route).collect(), ..Ingress::default() };
