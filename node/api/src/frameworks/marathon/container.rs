@@ -82,8 +82,10 @@ pub(super) fn read(
         }
         workload.container = Some(container);
     } else {
+        // Without a container, nothing would isolate the app.
+        info.get("linuxInfo")?.get("seccomp")?.refuse(&["profileName"])?;
         warnings.no_effect(&info, &["linuxInfo"], "it needs an image")?;
-        if mode == Mode::None {
+        if matches!(mode, Mode::None | Mode::Container) {
             return Err(info.invalid("this network needs an image"));
         }
         if mode != Mode::Host {
@@ -197,7 +199,8 @@ fn network(
     for network in app.list("networks")?.iter().chain([&app.get("ipAddress")?]) {
         let name = network.text("name")?.or(network.text("networkName")?);
         container.networks.extend(name.filter(|_| mode == Mode::Container).map(str::to_owned));
-        warnings.no_effect(network, &["labels", "groups"], "there are no network plugins")?;
+        network.refuse(&["groups"])?;
+        warnings.no_effect(network, &["labels"], "there are no network plugins")?;
     }
     Ok(())
 }
@@ -213,9 +216,13 @@ fn parameters(
         own.value["key"] == "log-driver"
             && own.value["value"] != "json-file"
             && own.value["value"] != "local"
+            && own.value["value"] != "none"
     });
     for parameter in all {
         let key = parameter.require("key")?.as_text()?;
+        if key == "runtime" && parameter.value["value"] != "runc" {
+            return Err(parameter.invalid("other container runtimes are not supported; remove it"));
+        }
         if !Container::has_parameter(key)
             || ["restart", "name", "rm"].contains(&key)
             || (has_other_logs && key.starts_with("log-"))
@@ -227,7 +234,10 @@ fn parameters(
     }
     linux.allow(&["seccomp", "ipcInfo"])?;
     let (seccomp, ipc) = (linux.get("seccomp")?, linux.get("ipcInfo")?);
-    warnings.no_effect(&seccomp, &["profileName"], "containers have the default profile")?;
+    if !matches!(seccomp.text("profileName")?, None | Some("" | "default" | "default.json")) {
+        let why = "only the default profile is supported; remove this field";
+        return Err(seccomp.get("profileName")?.invalid(why));
+    }
     let shm = ipc.integer::<u32>("shmSize")?;
     let flags = [
         (docker.flag("privileged")? == Some(true), "privileged", "true"),
@@ -282,4 +292,29 @@ fn mount_volumes(
         workload.mount(source, target, volume.text("mode")? == Some("RO"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::frameworks::marathon::service;
+
+    #[test]
+    fn isolation_that_is_not_enforced_is_refused() {
+        let accepts = |container: Value, address: Value| {
+            let app =
+                json!({ "id": "/a", "cmd": "true", "container": container, "ipAddress": address });
+            service(&app, "/", &[]).is_ok()
+        };
+        let profile = |name: &str| json!({ "docker": { "image": "app" }, "linuxInfo": { "seccomp": { "profileName": name } } });
+        let runtime = |name: &str| json!({ "docker": { "image": "app", "parameters": [{ "key": "runtime", "value": name }] } });
+        let network = json!({ "networkName": "private" });
+        assert!(accepts(profile("default.json"), Value::Null));
+        assert!(accepts(runtime("runc"), network.clone()));
+        assert!(!accepts(profile("strict.json"), Value::Null));
+        assert!(!accepts(runtime("runsc"), Value::Null));
+        assert!(!accepts(runtime("runc"), json!({ "groups": ["backend"] })));
+        assert!(!accepts(Value::Null, network));
+    }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use starling_api::frameworks::docker::{SPEC_LABEL, user_labels};
 use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 
-use crate::docker::translate::{Translation, capitalize, set_fields};
+use crate::docker::translate::{Translation, capitalize, is_unset, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
@@ -41,6 +41,14 @@ const HOST: [(&str, &str); 11] = [
     ("DNSConfig/Nameservers", "Dns"),
     ("DNSConfig/Search", "DnsSearch"),
     ("DNSConfig/Options", "DnsOptions"),
+];
+/// These fields of `Privileges` confine a container, so a warning is not enough.
+const PROFILES: [&str; 5] = [
+    "SELinuxContext/User",
+    "SELinuxContext/Role",
+    "SELinuxContext/Type",
+    "SELinuxContext/Level",
+    "Seccomp/Profile",
 ];
 
 /// What was sent, with what can also be changed elsewhere as it is now. A service that was not
@@ -192,6 +200,12 @@ pub(super) async fn job(
     config["HostConfig"]["SecurityOpt"] = json!(
         (of_container("Privileges/NoNewPrivileges") == true).then_some(["no-new-privileges"])
     );
+    for name in PROFILES {
+        if !is_unset(&of_container(&format!("Privileges/{name}"))) {
+            let field = format!("Privileges.{}", name.replace('/', "."));
+            return Err(Refusal::unsupported(field, "remove it to use the default confinement"));
+        }
+    }
     let (grants, _isolation) = (
         [
             ("secret", "SecretName", of_container("Secrets")),
