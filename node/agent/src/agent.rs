@@ -23,6 +23,7 @@ use self::events::Events;
 use self::symptoms::Symptoms;
 use crate::access::Principal;
 use crate::error::{ServiceError, no_room};
+use crate::host::hooks::PreStops;
 use crate::store::Store;
 
 #[derive(Clone, Debug)]
@@ -35,6 +36,7 @@ pub(crate) struct Handles {
     pub(crate) runtime: Runtime,
     pub(crate) events: Events,
     pub(crate) symptoms: Arc<Symptoms>,
+    pub(crate) pre_stops: PreStops,
     pub(crate) facts: Facts,
     /// Owns what outlives a request, such as a log being followed.
     pub(crate) tasks: TaskTracker,
@@ -100,6 +102,7 @@ impl Agent {
             runtime,
             events: Events::open(&facts.data),
             symptoms: Arc::default(),
+            pre_stops: PreStops::default(),
             facts,
             tasks: TaskTracker::new(),
             stop,

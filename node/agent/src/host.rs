@@ -6,6 +6,7 @@ pub mod checkout;
 pub mod clock;
 pub mod dockerd;
 pub(crate) mod grants;
+pub(crate) mod hooks;
 pub mod launch;
 pub(crate) mod paths;
 pub mod systemd;

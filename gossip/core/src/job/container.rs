@@ -5,6 +5,7 @@
 //! unless the job says so and the node allows it.
 
 mod error;
+mod hooks;
 mod mount;
 mod networking;
 mod project_volume;
@@ -23,6 +24,7 @@ use crate::job::object_ref::check_object_name;
 
 pub use error::BadContainer;
 use error::{absolute, plain};
+pub use hooks::{Hook, Hooks};
 pub use mount::{DeviceSpec, MountOptions, MountSpec, TIME_ZONE_FILES, normalize_path};
 pub use networking::{
     DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,

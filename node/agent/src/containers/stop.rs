@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use gossip_core::id::JobId;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, TaskSpec};
 use starling_api::Ack;
 use starling_api::query::{SignalQuery, StopQuery};
-use starling_core::view::Ended;
+use starling_core::view::{Ended, TaskState};
 use tokio::time::timeout;
 
 use super::{Container, Containers, conflict};
@@ -45,6 +45,8 @@ impl Containers {
             || options.timeout.is_some()
             || options.signal.is_some()
         {
+            // Docker's stop does not depend on a hook.
+            let _logged = self.run_pre_stop(principal, container).await;
             let signal = options.signal.or(task.stop_signal_number()).unwrap_or(SIGTERM);
             let limit = options.timeout.unwrap_or(Duration::from_millis(task.stop_grace_ms));
             if !self.signal_and_wait(principal, container, signal, limit).await? {
@@ -59,6 +61,21 @@ impl Containers {
         match container.own_job() {
             Ok(Some(job)) => self.jobs.confirm_job_ended(job).await,
             Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Runs its `pre_stop` hooks, which its stop then does not repeat.
+    pub(crate) async fn run_pre_stop(
+        &self,
+        principal: &Principal,
+        container: &Container,
+    ) -> Result<(), ServiceError> {
+        let limit = Duration::from_millis(container.main_task().map_or(0, TaskSpec::pre_stop_ms));
+        match &container.task {
+            Some(task) if !limit.is_zero() && task.view.state == TaskState::Running => {
+                Box::pin(self.jobs.run_pre_stop(principal, &task.view, limit)).await
+            }
+            _ => Ok(()),
         }
     }
 

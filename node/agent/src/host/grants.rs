@@ -81,6 +81,8 @@ pub(crate) fn fingerprint(node: &NodeId, job: &str, group: &GroupSpec) -> Conten
         task.unknown.extend(
             task.backup_command.map(|command| ("backup_command".to_owned(), command.into())),
         );
+        let hooks = task.hooks.map(|own| serde_json::json!(own).to_string());
+        task.unknown.extend(hooks.map(|text| ("hooks".to_owned(), text.into())));
         let sandbox = task.sandbox.map(|own| serde_json::json!(own).to_string());
         task.unknown.extend(sandbox.map(|text| ("sandbox".to_owned(), text.into())));
         task.object_refs.iter_mut().for_each(|used| used.version = None);

@@ -26,6 +26,12 @@ use crate::host::launch::{naming, request, words};
 use crate::peer;
 use crate::peer::http::{Path, Query, decode_reply};
 
+/// The code of the error of a `pre_stop` hook.
+const HOOK_FAILED: &str = "hook_failed";
+
+/// How much longer than its hooks a task's node may take to answer.
+const HOOK_MARGIN: Duration = Duration::from_secs(3);
+
 impl JobManager {
     /// Gives a running task the limits of `wanted` until it exits.
     pub(crate) async fn set_limits(
@@ -90,6 +96,32 @@ impl JobManager {
     ) -> Result<Value, ServiceError> {
         let spot = spot::running(self, (principal, Role::Deployer), &text).await?;
         self.control(principal, &spot, &verb, &wish).await
+    }
+
+    /// Runs the `pre_stop` hooks of a task ahead of its stop, and fails only if one of them does. A
+    /// node that cannot be asked runs them when it learns of the stop.
+    pub(crate) async fn run_pre_stop(
+        &self,
+        principal: &Principal,
+        task: &starling_core::view::TaskView,
+        limit: Duration,
+    ) -> Result<(), ServiceError> {
+        let Some(spot) = self.locate(principal, task).await? else { return Ok(()) };
+        let result = if spot.node == self.agent.facts.node {
+            self.control(principal, &spot, "pre-stop", &SignalQuery::default()).await
+        } else {
+            let (path, limit) = (spot.path("pre-stop"), limit + HOOK_MARGIN);
+            match peer::ask_within(&self.agent, spot.node, Method::POST, &path, limit).await {
+                Ok((status, body)) => decode_reply(status, &body),
+                Err(_unreachable) => return Ok(()),
+            }
+        };
+        match result {
+            Err(error) if error.code() == HOOK_FAILED => {
+                Err(error.told(|what| format!("{} was not stopped: {what}", spot.label)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Restarts the task of a Marathon app now, also if it waits for its next start.
@@ -243,13 +275,21 @@ async fn done(
                 .await
                 .map_err(|error| failed(&error))?;
         }
+        "pre-stop" => {
+            let spec = main_task(manager, task).await?.ok_or_else(|| no_such(verb))?;
+            let (agent, limit) = (&manager.agent, Duration::from_millis(spec.pre_stop_ms()));
+            let ran = agent.pre_stops.run(&agent.runtime, task, spec.pre_stop(), limit).await;
+            ran.map_err(|why| {
+                let hint = "try the command with `starling compose exec`; `starling compose kill` \
+                    stops the service without its hooks";
+                ServiceError::conflict(Complaint::new(HOOK_FAILED, why).hint(hint))
+            })?;
+        }
         // Its stop signal and grace period. The restart policy decides what follows.
         "terminate" => {
-            let wanted = task.clone();
-            let grace = manager.agent.store.look(move |core, _| stop_grace(core, &wanted)).await?;
-            let stopped =
-                manager.agent.runtime.stop(task, grace.ok_or_else(|| no_such(verb))?).await;
-            stopped.map_err(|error| failed(&error))?;
+            let spec = main_task(manager, task).await?.ok_or_else(|| no_such(verb))?;
+            let grace = Duration::from_millis(spec.stop_grace_ms);
+            manager.agent.runtime.stop(task, grace).await.map_err(|error| failed(&error))?;
         }
         "evict" | "restart" => {
             let (name, evicts) =
@@ -286,12 +326,15 @@ async fn done(
     Ok(serde_json::json!({ "task": task.as_str() }))
 }
 
-fn stop_grace(core: &Core, task: &TaskId) -> Option<Duration> {
-    let (tender, index, ..) = naming::parse(task)?;
-    let mut all = core.allocations().values();
-    let own = all.find(|it| (it.id.epoch.tender, it.id.slot.index) == (tender, index))?;
-    let group = core.state().spec(&own.claim.generation.spec)?.group(&own.id.slot.group)?;
-    Some(Duration::from_millis(group.tasks.first()?.stop_grace_ms))
+async fn main_task(manager: &JobManager, task: &TaskId) -> Result<Option<TaskSpec>, ServiceError> {
+    let name = naming::parse(task).map(|(tender, index, ..)| (tender, index));
+    let find = move |core: &Core, _| {
+        let mut all = core.allocations().values();
+        let own = all.find(|own| Some((own.id.epoch.tender, own.id.slot.index)) == name)?;
+        let group = core.state().spec(&own.claim.generation.spec)?.group(&own.id.slot.group)?;
+        group.tasks.first().cloned()
+    };
+    Ok(manager.agent.store.look(find).await?)
 }
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> ServiceError {

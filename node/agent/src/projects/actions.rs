@@ -67,6 +67,11 @@ impl Operator<'_> {
 
     pub(super) async fn stop(&self, member: &Member) -> Result<(), ServiceError> {
         let Some(job) = &member.job else { return Ok(()) };
+        let hooks = member.containers.iter();
+        try_join_all(
+            hooks.map(|container| self.containers.run_pre_stop(self.principal, container)),
+        )
+        .await?;
         if self.timeout.is_some() || member.docker().is_some() {
             let options = StopOptions { signal: None, timeout: self.timeout };
             try_join_all(member.containers.iter().map(|container| {

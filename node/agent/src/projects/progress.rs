@@ -62,6 +62,17 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
     }) {
         return Progress::Failed(format!("{} is unhealthy: {}", task.view.task, task.view.detail));
     }
+    // The result of the `post_start` hooks is the task's readiness.
+    let has_hooks = job.main_task().is_some_and(|task| !task.post_start().is_empty());
+    let hooks_are = |task: &Instance, state: HealthState| {
+        has_hooks && task.readiness.as_ref().is_some_and(|result| result.state == state)
+    };
+    if let Some(task) =
+        live().find(|task| !task.view.older && hooks_are(task, HealthState::Unhealthy))
+    {
+        let why = task.readiness.as_ref().map_or("", |result| result.output.as_str());
+        return Progress::Failed(format!("{}: {why}", task.view.task));
+    }
     let has_check = job.main_task().is_some_and(|task| task.health.is_some());
     let is_crashing = |task: &Instance| task.view.is_crashing(crate::host::clock::wall_now());
     for task in live().filter(|task| !task.view.older) {
@@ -86,6 +97,7 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
     let is_there = |task: &&Instance| {
         (!task.view.older || is_held)
             && match task.view.state {
+                TaskState::Running if hooks_are(task, HealthState::Starting) => false,
                 TaskState::Running => {
                     // Without a check, a crashing task would look ready between two failures.
                     let is_healthy = |state| state == HealthState::Healthy;

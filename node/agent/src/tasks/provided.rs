@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use gossip_core::container::{ApiAccess, Provided, ReplicaField, SHIPPED_NAME};
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, TaskSpec};
 use runtime::image::Held;
 use runtime::{Access, Mount, Place};
 use starling_api::access::Role;
@@ -164,10 +164,17 @@ pub(super) fn node_address(launcher: &Launcher) -> Option<String> {
 pub(crate) async fn maintain(launcher: Launcher) {
     let mut changes = launcher.agent.store.changes();
     let forever = async {
-        for (task, grace) in
+        for (task, spec) in
             launcher.agent.store.look(|core, _| disconnected(core)).await.unwrap_or_default()
         {
-            launcher.agent.tasks.spawn(machine::stop(launcher.agent.runtime.clone(), task, grace));
+            let agent = launcher.agent.clone();
+            launcher.agent.tasks.spawn(async move {
+                let limit = Duration::from_millis(spec.pre_stop_ms());
+                let _logged =
+                    agent.pre_stops.run(&agent.runtime, &task, spec.pre_stop(), limit).await;
+                let grace = Duration::from_millis(spec.stop_grace_ms);
+                machine::stop(agent.runtime.clone(), task, grace).await;
+            });
         }
         loop {
             // Listing comes first: a directory that is created later is not mistaken for garbage.
@@ -202,7 +209,7 @@ pub(crate) async fn maintain(launcher: Launcher) {
 }
 
 /// The running replicas of services that mount an API socket.
-fn disconnected(core: &Core) -> Vec<(runtime::TaskId, Duration)> {
+fn disconnected(core: &Core) -> Vec<(runtime::TaskId, TaskSpec)> {
     let running = core
         .allocations()
         .values()
@@ -214,7 +221,7 @@ fn disconnected(core: &Core) -> Vec<(runtime::TaskId, Duration)> {
             .filter(|it| it.kind == JobKind::Service)?;
         let task = spec.group(&it.id.slot.group)?.tasks.first()?;
         task.run.container()?.api_access()?;
-        Some((naming::task_id(&it.id, it.restarts)?, Duration::from_millis(task.stop_grace_ms)))
+        Some((naming::task_id(&it.id, it.restarts)?, task.clone()))
     });
     stale.collect()
 }

@@ -9,6 +9,7 @@
 mod canonical;
 mod copies;
 mod environment;
+mod hooks;
 mod interpolate;
 mod keys;
 mod merge;

@@ -146,6 +146,11 @@ impl View<'_> {
 pub(super) fn unready(task: Option<&TaskSpec>, claim: &Claim) -> Option<String> {
     match claim.readiness.as_deref() {
         Some(Health { state: HealthState::Starting, .. }) => Some("not ready yet".to_owned()),
+        Some(Health { state: HealthState::Unhealthy, output })
+            if task.is_some_and(|task| !task.post_start().is_empty()) =>
+        {
+            Some(format!("not ready: {output}"))
+        }
         Some(Health { state: HealthState::Unhealthy, output }) => {
             Some(format!("not ready: {}", probes::failure(task, Concern::Readiness, output)))
         }

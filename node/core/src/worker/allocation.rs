@@ -253,6 +253,7 @@ impl Allocation {
     pub fn whole_grace_ms(&self) -> u64 {
         let containers = self.sidecar_starts().map(|(.., grace_ms)| grace_ms);
         self.grace_ms()
+            + self.task.as_ref().map_or(0, |task| task.pre_stop_ms())
             + self.sidecars.values().map(Sidecar::grace_ms).chain(containers).max().unwrap_or(0)
     }
 

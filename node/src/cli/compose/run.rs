@@ -139,6 +139,7 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
     for task in spec.tasks_mut().take(1) {
         task.env.extend(variables(args.how.env.clone(), |name| std::env::var(name).ok()));
         (task.restart, task.readiness) = (None, None);
+        task.hooks.iter_mut().for_each(|hooks| hooks.pre_stop.clear());
         task.health =
             task.health.take().map(|it| HealthSpec { test: Some(HealthTest::None), ..it });
         task.streams = match () {

@@ -30,6 +30,9 @@ pub enum BadSpec {
     /// The part of a task that only a pod has is invalid.
     #[error("{0}")]
     Pod(String),
+    /// A `post_start` or `pre_stop` hook is invalid.
+    #[error("{0}")]
+    Hook(&'static str),
     /// The job's or a group's name.
     #[error(transparent)]
     Name(#[from] BadName),

@@ -44,7 +44,8 @@ impl GroupSpec {
 
     /// How long a copy may take to end, in milliseconds: its sidecars are told after its first task.
     pub fn grace_ms(&self) -> u64 {
-        let mut graces = self.tasks.iter().map(|task| task.stop_grace_ms);
+        let mut graces =
+            self.tasks.iter().map(|task| task.stop_grace_ms.saturating_add(task.pre_stop_ms()));
         graces.next().unwrap_or(0).saturating_add(graces.max().unwrap_or(0))
     }
 
@@ -84,6 +85,7 @@ fn flaw(task: &TaskSpec, main: &TaskSpec) -> Option<&'static str> {
         _ if task.health.is_some() || task.readiness.is_some() => {
             "only the main task can have a check, which can reach the sidecar at localhost"
         }
+        _ if task.hooks.is_some() => "only the main task can have hooks",
         _ if task.has_sandbox() != main.has_sandbox() => {
             "all containers of a pod share its sandbox"
         }

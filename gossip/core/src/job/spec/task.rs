@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{BadSpec, Program, Unknown};
-use crate::job::container::{ContainerSpec, ImageSpec, PortSpec};
+use crate::job::container::{ContainerSpec, Hooks, ImageSpec, PortSpec};
 use crate::job::gpus::GpuSpec;
 use crate::job::health::{HealthSpec, HealthTest};
 use crate::job::limits::{OOM_SCORES, TaskLimits};
@@ -84,6 +84,9 @@ pub struct TaskSpec {
     /// A shell command that runs in the task before a backup of its data. It is stored in `extension`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_command: Option<String>,
+    /// What runs in it after its start and before its stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hooks: Option<Box<Hooks>>,
     /// Set if it is a container of a Kubernetes pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Box<crate::pod::PodTask>>,
@@ -160,6 +163,7 @@ impl TaskSpec {
             log: None,
             object_refs: Vec::new(),
             backup_command: None,
+            hooks: None,
             pod: None,
             sandbox: None,
             attached: false,
@@ -300,6 +304,7 @@ impl TaskSpec {
         }
         object_ref::check_all(self).map_err(BadSpec::ObjectRef)?;
         self.pod.iter().try_for_each(|pod| pod.check(self)).map_err(BadSpec::Pod)?;
+        self.check_hooks().map_err(BadSpec::Hook)?;
         self.check_mesos_options().map_err(BadSpec::Mesos)?;
         self.limits.check()?;
         self.gpus.check(self.resources.gpus)?;

@@ -3,7 +3,7 @@
 /// The newest version of the spec format that this code reads and writes. A job is written in
 /// the oldest that has all it asks for, so that older nodes run what they can, and decline
 /// what they would run without half of it.
-pub const SPEC_VERSION: u32 = PROJECT_VOLUME_VERSION;
+pub const SPEC_VERSION: u32 = HOOK_VERSION;
 
 /// The first version, which every node reads.
 pub(super) const FIRST_VERSION: u32 = 1;
@@ -89,3 +89,6 @@ pub(super) const MESOS_VERSION: u32 = 25;
 
 /// The version that added project volumes.
 pub(super) const PROJECT_VOLUME_VERSION: u32 = 26;
+
+/// The version that added Compose's lifecycle hooks and the log driver `none`.
+pub(super) const HOOK_VERSION: u32 = 27;

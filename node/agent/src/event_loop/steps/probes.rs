@@ -1,4 +1,4 @@
-//! Keeps one prober beside each running container of a pod.
+//! Keeps one prober beside each running container that is in a pod or has hooks.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl Running {
         };
         let prober = Prober::of(
             &self.core,
-            &self.runtime,
+            &self.parts.agent,
             id,
             &naming::part_id(id, sidecar.as_deref(), start)?,
         )?;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
 use runtime::{ControlError, Event, Runtime, TaskId};
 use starling_core::effect::Input;
 use tokio::sync::mpsc::Receiver;
@@ -14,6 +15,7 @@ use super::Running;
 use crate::host::launch::naming;
 use crate::host::systemd;
 use crate::network::Leaving;
+use crate::tasks::pod::probes::Prober;
 
 /// Time for a task to exit after the SIGKILL that ends its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +40,9 @@ pub(super) async fn absence_after_signal() -> Input {
 /// The tasks to stop, with their grace periods.
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
+    /// The main tasks that have `pre_stop` hooks, with their grace periods.
+    hooked: Vec<(Prober, Duration)>,
+    hooks_limit: Duration,
     main: Vec<(TaskId, Duration)>,
     sidecars: Vec<(TaskId, Duration)>,
     sandboxes: Vec<(TaskId, Duration)>,
@@ -50,7 +55,14 @@ impl Shutdown {
         let mut plan = Self::default();
         for (id, allocation) in agent.core.allocations() {
             let task = agent.starts.get(id).and_then(|start| naming::task_id(id, *start));
-            plan.main.extend(task.map(|task| (task, Duration::from_millis(allocation.grace_ms()))));
+            let grace = Duration::from_millis(allocation.grace_ms());
+            let hooks_ms = allocation.task.as_ref().map_or(0, |task| task.pre_stop_ms());
+            if let Some(task) = task.as_ref().filter(|_| hooks_ms > 0) {
+                let prober = Prober::of(&agent.core, &agent.parts.agent, id, task);
+                plan.hooked.extend(prober.map(|prober| (prober, grace)));
+                plan.hooks_limit = plan.hooks_limit.max(Duration::from_millis(hooks_ms));
+            }
+            plan.main.extend(task.map(|task| (task, grace)));
             plan.leaving.extend(Leaving::before_stop(&agent.core, id));
             for (name, start, grace_ms) in allocation.sidecar_starts() {
                 let stage = if name == gossip_core::pod::SANDBOX {
@@ -69,6 +81,14 @@ impl Shutdown {
 
     /// Stops the main tasks, then the sidecars, and waits for them.
     pub(super) async fn run(self, runtime: &Runtime, mut events: Receiver<Event>) {
+        if !self.hooked.is_empty() {
+            systemd::extend_stop_timeout(self.hooks_limit + EXIT_TIMEOUT);
+            let mut hooks = Vec::new();
+            for (prober, grace) in &self.hooked {
+                hooks.push(prober.pre_stop(*grace));
+            }
+            join_all(hooks).await;
+        }
         for tasks in [self.main, self.sidecars, self.sandboxes] {
             let Some(grace) = tasks.iter().map(|(_, grace)| *grace).max() else { continue };
             tracing::info!(count = tasks.len(), "the host is shutting down; stopping tasks");

@@ -134,7 +134,7 @@ impl Running {
         leaving: Option<Leaving>,
     ) {
         if let Some(task) = task {
-            let hooks = of.and_then(|id| Prober::of(&self.core, &self.runtime, id, &task));
+            let hooks = of.and_then(|id| Prober::of(&self.core, &self.parts.agent, id, &task));
             let (runtime, overlay) = (self.runtime.clone(), self.parts.network.clone());
             self.work.spawn(async move {
                 network::withdraw(&overlay, Vec::from_iter(leaving)).await;

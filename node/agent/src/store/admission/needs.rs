@@ -254,6 +254,8 @@ impl Needs<'_> {
             streams: _,
             stop_signal: _,
             backup_command: _,
+            // They run as `exec` does, within its container's user namespace and capabilities.
+            hooks: _,
             stop_grace_ms: _,
             restart: _,
             health: _,

@@ -1,19 +1,22 @@
-//! Follows one start of a container: its `postStart` hook, its startup probe, and then its liveness
-//! and readiness probes.
+//! Follows one start of a container: its `postStart` hook or Compose's `post_start` hooks, its
+//! startup probe, and then its liveness and readiness probes.
 
 use std::future::pending;
 use std::time::{Duration, Instant};
 
+use gossip_core::container::Hooks;
 use gossip_core::health::{Concern, Health, HealthState};
 use gossip_core::pod::{ContainerPhase, PodTask, Probe};
 use gossip_core::spec::JobKind;
-use runtime::{Recipient, Runtime, TaskId};
+use runtime::{Recipient, TaskId};
 use starling_core::Core;
 use starling_core::effect::{Input, PodEvent};
 use starling_core::worker::ledger::AllocationId;
 use tokio::time::sleep;
 
 use super::actions::Subject;
+use crate::agent::Agent;
+use crate::host::hooks::{self, PreStops};
 use crate::host::launch::naming;
 use crate::store::{Addresses, Store};
 
@@ -39,6 +42,9 @@ pub(crate) struct Prober {
     /// Its name and start, unless it is the first container.
     sidecar: Option<(String, u32)>,
     pod: Box<PodTask>,
+    hooks: Box<Hooks>,
+    pre_stops: PreStops,
+    pre_stop_limit: Duration,
     kind: JobKind,
     grace: Duration,
     stop_signal: i32,
@@ -47,18 +53,13 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    /// `None` unless the task is a container of a pod.
-    pub(crate) fn of(
-        core: &Core,
-        runtime: &Runtime,
-        id: &AllocationId,
-        task: &TaskId,
-    ) -> Option<Self> {
+    /// `None` unless the task is a container of a pod, or has hooks.
+    pub(crate) fn of(core: &Core, agent: &Agent, id: &AllocationId, task: &TaskId) -> Option<Self> {
         let ((.., start, sidecar), claim) =
             (naming::parse(task)?, &core.allocations().get(id)?.claim);
         let job = core.state().spec(&claim.generation.spec)?;
         let group = job.group(&id.slot.group)?;
-        let spec = group.task(sidecar)?;
+        let spec = group.task(sidecar).filter(|spec| spec.pod.is_some() || spec.hooks.is_some())?;
         let phase = match (sidecar, claim.checked(Concern::Readiness)) {
             (Some(name), _) => {
                 claim.containers.get(group.tasks.iter().position(|task| task.name == name)?)?.phase
@@ -68,9 +69,12 @@ impl Prober {
             (None, _) => ContainerPhase::Running,
         };
         Some(Self {
-            pod: spec.pod.clone()?,
+            pod: spec.pod.clone().unwrap_or_default(),
+            hooks: spec.hooks.clone().unwrap_or_default(),
+            pre_stops: agent.pre_stops.clone(),
+            pre_stop_limit: Duration::from_millis(spec.pre_stop_ms()),
             subject: Subject {
-                runtime: runtime.clone(),
+                runtime: agent.runtime.clone(),
                 task: task.clone(),
                 address: Addresses::of(core).of_task(&core.me(), claim),
             },
@@ -83,9 +87,9 @@ impl Prober {
         })
     }
 
-    /// Runs the `preStop` hook, and returns the rest of the grace period.
+    /// Runs the hooks of a stop, and returns the rest of the grace period.
     pub(crate) async fn pre_stop(&self, grace: Duration) -> Duration {
-        let Some(hook) = &self.pod.pre_stop else { return grace };
+        let Some(hook) = &self.pod.pre_stop else { return self.compose_pre_stop(grace).await };
         let began = Instant::now();
         if let Err(error) = self.subject.run(hook, grace).await {
             tracing::info!(task = %self.subject.task, error, "the preStop hook failed");
@@ -93,8 +97,24 @@ impl Prober {
         grace.saturating_sub(began.elapsed()).max(GRACE_MIN.min(grace))
     }
 
+    /// As under Docker Compose, the grace period starts after the hooks. A stop with another one, as
+    /// at the end of a lease, has a deadline, and gives them half of it.
+    async fn compose_pre_stop(&self, grace: Duration) -> Duration {
+        let (began, has_deadline) = (Instant::now(), grace != self.grace);
+        let limit = if has_deadline { grace / 2 } else { self.pre_stop_limit };
+        let Subject { runtime, task, .. } = &self.subject;
+        let _logged = self.pre_stops.run(runtime, task, &self.hooks.pre_stop, limit).await;
+        if has_deadline { grace.saturating_sub(began.elapsed()) } else { grace }
+    }
+
     /// Runs until the container has failed, or until it is dropped.
     pub(crate) async fn run(self, store: Store) {
+        // As under Docker Compose, the container keeps running after a failure.
+        if self.phase == ContainerPhase::Running && !self.hooks.post_start.is_empty() {
+            let Subject { runtime, task, .. } = &self.subject;
+            let result = hooks::run_all(runtime, task, "post_start", &self.hooks.post_start).await;
+            return self.report(&store, result).await;
+        }
         let Err(output) = self.supervise(&store).await else { return };
         if self.sidecar.is_none() {
             let health = Health { state: HealthState::Unhealthy, output };

@@ -26,8 +26,11 @@ type Convert = fn(&Value) -> Result<Value, String>;
 
 /// Paths below a service, and what becomes of their values. `*` is every item or entry.
 const SERVICE: [(&str, Convert); 12] = [
-    ("command entrypoint", short::words),
-    ("environment build.args", short::optional_values),
+    ("command entrypoint post_start.*.command pre_stop.*.command", short::words),
+    (
+        "environment build.args post_start.*.environment pre_stop.*.environment",
+        short::optional_values,
+    ),
     (
         "labels annotations sysctls build.labels build.additional_contexts deploy.labels \
          logging.options",
@@ -41,7 +44,8 @@ const SERVICE: [(&str, Convert); 12] = [
          build.no_cache \
          build.pull depends_on.*.required depends_on.*.restart env_file.*.required \
          volumes.*.read_only \
-         volumes.*.volume.nocopy volumes.*.bind.create_host_path",
+         volumes.*.volume.nocopy volumes.*.bind.create_host_path \
+         post_start.*.privileged pre_stop.*.privileged",
         boolean,
     ),
     (
@@ -66,7 +70,8 @@ const SERVICE: [(&str, Convert); 12] = [
     ),
     (
         "user hostname image restart expose.* group_add.* ports.*.published secrets.*.uid \
-         secrets.*.gid",
+         secrets.*.gid post_start.*.user pre_stop.*.user post_start.*.working_dir \
+         pre_stop.*.working_dir",
         |it| text(it).map(Value::from),
     ),
 ];
@@ -201,9 +206,11 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());
     service(
         "volumes devices secrets configs profiles links cap_add cap_drop security_opt \
-         volumes_from build.secrets build.tags deploy.placement.constraints networks.*.aliases",
+         volumes_from build.secrets build.tags deploy.placement.constraints networks.*.aliases \
+         post_start pre_stop",
         &list,
     )?;
+    service("post_start.* pre_stop.*", &mapping)?;
     service("volumes.*", &|it| short::volume(it, absolute))?;
     service("devices.*", &short::device)?;
     service("secrets.* configs.* build.secrets.*", &short::grant)?;

@@ -15,8 +15,7 @@ const KNOWN: &str = "annotations attach blkio_config build cgroup cgroup_parent 
     device_cgroup_rules domainname \
     driver driver_opts enable_ipv4 enable_ipv6 external_links healthcheck ipam ipc isolation \
     label_file logging \
-    mac_address mem_swappiness memswap_limit models networks oom_kill_disable post_start \
-    pre_stop provider \
+    mac_address mem_swappiness memswap_limit models networks oom_kill_disable provider \
     pull_policy pull_refresh_after runtime stdin_open storage_opt template_driver tty \
     use_api_socket";
 

@@ -13,7 +13,7 @@ use super::canonical::{milliseconds, text};
 use super::keys::Keys;
 use super::mounts::Mounts;
 use super::placement::{self, Spread, Tie};
-use super::{Site, StackJob, entries, items, networks, objects};
+use super::{Site, StackJob, entries, hooks, items, networks, objects};
 use crate::file::project::{Condition, DEPENDS_ON_LABEL, ProjectJob, inherited_volumes};
 use crate::frameworks::health_check::HealthCheck;
 use crate::job::{JobRequest, Outside};
@@ -112,6 +112,7 @@ pub(super) fn job(
     }
     process(keys, service);
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
+    let hooks = hooks::translate(keys)?;
     objects::translate(keys, site, deployed);
     let shares = keys.take_if("cpu_shares", Value::is_u64).as_u64();
     keys.set("", "name", json!(name));
@@ -135,6 +136,7 @@ pub(super) fn job(
 
     for task in spec.tasks_mut().take(1) {
         task.health = task.health.take().or(health.clone());
+        task.hooks.clone_from(&hooks);
         let words = entrypoint.as_array().map(|all| {
             all.iter()
                 .filter_map(Value::as_str)

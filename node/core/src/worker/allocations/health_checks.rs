@@ -81,8 +81,9 @@ impl Allocations {
 
 /// What a claim says of a task's readiness before it was asked.
 pub(super) fn unasked(task: &TaskSpec) -> Option<Box<Health>> {
-    let is_checked =
-        task.readiness.is_some() || task.pod.as_ref().is_some_and(|pod| pod.delays_readiness());
+    let is_checked = task.readiness.is_some()
+        || !task.post_start().is_empty()
+        || task.pod.as_ref().is_some_and(|pod| pod.delays_readiness());
     is_checked.then(|| Health::starting().into())
 }
 
