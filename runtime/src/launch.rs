@@ -257,6 +257,9 @@ pub struct Launch {
     /// Whether log rotation waits for a reader; see [`LogReader::attach`](crate::LogReader::attach).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attached: bool,
+    /// Whether what it writes is dropped instead of logged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discards_output: bool,
     /// When its supervisor kills it, agent or no agent: nanoseconds of `CLOCK_BOOTTIME`.
     pub deadline_boot_ns: Option<u64>,
     /// How long it may run, agent or no agent.
@@ -315,6 +318,7 @@ impl Launch {
             streams: Streams::Logged,
             log: LogLimits::default(),
             attached: false,
+            discards_output: false,
             deadline_boot_ns: None,
             time_limit: None,
             is_batch: false,

@@ -221,6 +221,7 @@ impl JobRequest {
             backup_command: self.backup_command,
             stop_grace_ms: grace,
             log: self.log.over(None),
+            discards_output: self.log.discards_output().unwrap_or(false),
             object_refs: self.objects.over(Vec::new()),
             ..TaskSpec::of(run)
         };

@@ -33,6 +33,7 @@ pub(crate) struct LogWriter {
     /// Output bytes that were dropped and not yet marked.
     dropped: u64,
     backpressure: Option<Backpressure>,
+    discards: bool,
 }
 
 impl LogWriter {
@@ -48,12 +49,18 @@ impl LogWriter {
             pending: Vec::new(),
             dropped: 0,
             backpressure: None,
+            discards: false,
         }
     }
 
     /// Makes rotation wait for an attached reader.
     pub(crate) fn expect_reader(&mut self) {
         self.backpressure = Some(Backpressure::default());
+    }
+
+    /// Drops all output, so that the task looks silent.
+    pub(crate) fn discard(&mut self) {
+        self.discards = true;
     }
 
     /// Whether the log is full of unread output. More is still stored, beyond the size limit.
@@ -70,6 +77,9 @@ impl LogWriter {
 
     /// Adds output, to be written by the next `flush`.
     pub(crate) fn append(&mut self, stream: LogStream, output: &[u8]) {
+        if self.discards {
+            return;
+        }
         for bytes in output.chunks(CHUNK_BYTES) {
             let head = self.head(Kind::Output(stream), bytes.len());
             head.write(&mut self.pending);

@@ -309,6 +309,9 @@ impl Supervisor {
         if launch.attached {
             log.expect_reader();
         }
+        if launch.discards_output {
+            log.discard();
+        }
         let mut pump = Pump::new(log, ours.outputs);
         let (pid, alarm) = (task.as_raw_nonzero().get().unsigned_abs(), Alarm::default());
         // Only a process that never had a second thread is sure to have none.

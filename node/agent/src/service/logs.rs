@@ -13,8 +13,11 @@ mod relay;
 mod starting;
 pub(crate) mod starts;
 
+use gossip_core::id::JobId;
 use starling_api::access::Role;
 use starling_api::query::{FollowQuery, LogQuery};
+use starling_api::types::LogItem;
+use starling_core::Core;
 
 use self::filter::Filter;
 use self::follower::{Follower, Wish};
@@ -25,6 +28,8 @@ use crate::agent::stream::{ByteStream, Lines};
 use crate::error::ServiceError;
 use crate::jobs::spot::Which;
 use crate::jobs::{self, find};
+
+const NOT_KEPT: &str = "the output is not kept, because the log driver is none";
 
 /// One allocation's output.
 #[derive(Clone, Debug)]
@@ -53,9 +58,15 @@ impl Service {
         let find::Reference { job, part } =
             find::reference(&service.parts.jobs, (principal, Role::Viewer), &text).await?;
         let job = jobs::written_by(&service.parts.jobs, job).await?;
+        let sidecar = part.as_ref().and_then(|part| part.sidecar.clone());
+        let is_hidden = logging(&service, job, sidecar).await? != Logging::Kept;
         let filter = Filter::of(&query)?;
+        let filter = if is_hidden { filter.without_output() } else { filter };
         let wish = if query.follow && filter.can_follow() { Wish::Follow } else { Wish::Past };
         Ok(answer(service, |service, lines| {
+            if is_hidden {
+                lines.item_if_room(&LogItem::notice(NOT_KEPT.to_owned()));
+            }
             let mut follower = Follower::new(service, job, wish, lines);
             follower.part = part;
             (follower.tail, follower.filter) = (query.tail, filter);
@@ -73,12 +84,43 @@ impl Service {
         principal.authorize(Role::Viewer, "follow_job")?;
         let service = self.clone();
         let job = find::job(&service.parts.jobs, (principal, Role::Viewer), &text).await?;
+        let is_hidden = match logging(&service, job, None).await? {
+            Logging::Kept => false,
+            Logging::Attached => principal.role < Role::Deployer,
+            Logging::Discarded => true,
+        };
         Ok(answer(service, |service, lines| {
             let mut follower = Follower::new(service.clone(), job, Wish::Everything, lines.clone());
+            if is_hidden {
+                follower.filter = follower.filter.without_output();
+            }
             follower.starting = query.starting.then(|| Starting::new(service, lines));
             follower
         }))
     }
+}
+
+/// What becomes of a task's output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Logging {
+    Kept,
+    /// It is stored only to reach the client that started the task.
+    Attached,
+    Discarded,
+}
+
+async fn logging(
+    service: &Service,
+    job: JobId,
+    sidecar: Option<String>,
+) -> Result<Logging, ServiceError> {
+    let look = move |core: &Core, _| {
+        let (_, spec) = core.state().spec_of(&job)?;
+        let mut tasks = spec.groups.iter().filter_map(|group| group.task(sidecar.as_deref()));
+        let task = tasks.find(|task| task.discards_output)?;
+        Some(if task.attached { Logging::Attached } else { Logging::Discarded })
+    };
+    Ok(service.parts.agent.store.look(look).await?.unwrap_or(Logging::Kept))
 }
 
 fn answer(service: Service, follower: impl FnOnce(Service, Lines) -> Follower) -> ByteStream {

@@ -17,6 +17,7 @@ mod mounts;
 mod networks;
 mod objects;
 mod placement;
+mod protection;
 mod service;
 mod site;
 mod translate;

@@ -103,6 +103,7 @@ impl JobChange {
         self.resources.change(task)?;
         task.ulimits.extend(self.ulimit);
         task.log = self.log.over(task.log);
+        task.discards_output = self.log.discards_output().unwrap_or(task.discards_output);
         objects::remove(&mut task.object_refs, Kind::Secret, &self.secret_rm)?;
         objects::remove(&mut task.object_refs, Kind::Config, &self.config_rm)?;
         task.object_refs = self.objects.over(std::mem::take(&mut task.object_refs));

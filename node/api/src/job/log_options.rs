@@ -1,4 +1,4 @@
-//! `--log-driver` and `--log-opt`: Docker's flags for log rotation.
+//! `--log-driver` and `--log-opt`: Docker's flags for a task's output.
 
 use gossip_core::resources::parse_bytes;
 use gossip_core::spec::LogSpec;
@@ -9,8 +9,8 @@ use super::options::{one_of, options};
 options! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct LogOptions {
-        /// Log driver; local and json-file both keep rotated files for `starling logs` on the node
-        log_driver: Option<String> = one_of(&["local", "json-file"]),
+        /// Log driver; local and json-file keep rotated files for `starling logs` on the node, and none keeps no output
+        log_driver: Option<String> = one_of(&["local", "json-file", "none"]),
         /// Set log rotation: max-size=8m (64k to 1g), max-file=2 (1 to 1000)
         log_opt: Vec<LogOption> = option,
     }
@@ -23,6 +23,11 @@ pub enum LogOption {
 }
 
 impl LogOptions {
+    /// Whether the output is discarded, if these flags decide it.
+    pub fn discards_output(&self) -> Option<bool> {
+        self.log_driver.as_ref().map(|driver| driver == "none")
+    }
+
     /// The limits after these flags are applied to the current ones.
     pub fn over(&self, current: Option<LogSpec>) -> Option<LogSpec> {
         if self.log_opt.is_empty() {

@@ -235,6 +235,11 @@ async fn create(call: &Call) -> Reply {
             format!("{name} is a pre-defined network or no valid name"),
         ));
     }
+    for (option, value) in entries(&body["Options"]) {
+        if let Some(next) = starling_api::network::restricting_option(option, text(value)) {
+            return Err(Refusal::unsupported(option, next));
+        }
+    }
     let configs = || items(&body["IPAM"]["Config"]);
     let subnets =
         configs().map(|config| text(&config["Subnet"])).filter(|subnet| !subnet.is_empty());

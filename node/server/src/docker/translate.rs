@@ -68,8 +68,16 @@ const OF_CLIENTS: [&str; 8] = [
     "/HostConfig/ContainerIDFile",
 ];
 /// Without these a container would not be what was asked for, so a warning is not enough.
-const REFUSED: [&str; 6] =
-    ["VolumesFrom", "Links", "Runtime", "MaskedPaths", "ReadonlyPaths", "DeviceCgroupRules"];
+const REFUSED: [&str; 8] = [
+    "VolumesFrom",
+    "Links",
+    "Runtime",
+    "MaskedPaths",
+    "ReadonlyPaths",
+    "DeviceCgroupRules",
+    "CgroupParent",
+    "StorageOpt",
+];
 
 /// A configuration whose fields are taken out as they are translated.
 #[derive(Debug)]
@@ -164,13 +172,8 @@ impl Translation {
         let access =
             self.left["Labels"][SOCKET_LABEL].as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
         let access = access.map_err(|why| Refusal::bad(format!("{SOCKET_LABEL}: {why}")))?;
-        if self.left["HostConfig"]["LogConfig"]["Type"] == "none" {
-            self.take("/HostConfig/LogConfig/Type");
-            self.warnings
-                .push("the log driver none has no effect; Starling keeps the output".to_owned());
-        }
         let driver = text(&self.left["HostConfig"]["LogConfig"]["Type"]);
-        if !["", "local", "json-file"].contains(&driver) {
+        if !["", "local", "json-file", "none"].contains(&driver) {
             return Err(Refusal::bad(format!(
                 "logger: no log driver named '{driver}' is registered"
             )));
@@ -202,7 +205,7 @@ impl Translation {
         let left = set_fields(&self.left);
         if let Some(field) = left
             .iter()
-            .find(|it| REFUSED.iter().any(|refused| it.rsplit('.').next() == Some(refused)))
+            .find(|it| REFUSED.iter().any(|refused| it.split('.').any(|part| part == *refused)))
         {
             return Err(Refusal::unsupported(field, "remove this option"));
         }

@@ -158,7 +158,9 @@ impl GroupSpec {
     pub(super) fn version(&self) -> u32 {
         let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
         match self {
-            _ if self.tasks.iter().any(|task| task.hooks.is_some()) => super::HOOK_VERSION,
+            _ if self.tasks.iter().any(|task| task.hooks.is_some() || task.discards_output) => {
+                super::HOOK_VERSION
+            }
             _ if self.project_volume().is_some() => super::PROJECT_VOLUME_VERSION,
             _ if self.has_mesos_options() => super::MESOS_VERSION,
             _ if self.tasks.iter().any(|task| task.pod.is_some()) => super::POD_VERSION,

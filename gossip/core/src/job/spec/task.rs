@@ -78,6 +78,9 @@ pub struct TaskSpec {
     /// How much of its output is kept; two files of 8 MiB by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogSpec>,
+    /// Docker's log driver `none`: its output reaches only the client that started it attached.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discards_output: bool,
     /// The secrets and configs that it receives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub object_refs: Vec<ObjectRef>,
@@ -161,6 +164,7 @@ impl TaskSpec {
             readiness: None,
             oom_score_adj: None,
             log: None,
+            discards_output: false,
             object_refs: Vec::new(),
             backup_command: None,
             hooks: None,

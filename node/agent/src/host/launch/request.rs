@@ -172,6 +172,8 @@ fn draft(launch: &Launch, node: &str, id: TaskId, image: &ImageConfig) -> runtim
     request.time_limit = task.time_limit_ms.map(limit);
     request.is_batch = launch.is_batch;
     request.attached = task.attached;
+    // An attached client reads from the log, which the agent shows to nobody else.
+    request.discards_output = task.discards_output && !task.attached;
     if let Some(LogSpec { file_bytes, files }) = task.log {
         request.log = runtime::LogLimits { file_bytes, files };
     }

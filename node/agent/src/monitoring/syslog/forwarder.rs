@@ -104,6 +104,10 @@ async fn describe(agent: &Agent, tasks: Vec<Started>) -> Result<Vec<(TaskId, Pos
     let name = move |core: &Core, _| {
         let of = |(id, allocation, generation): Started| {
             let spec = core.state().spec(&generation.spec)?;
+            let own = spec.group(&allocation.slot.group)?.task(naming::parse(&id)?.3);
+            if own.is_some_and(|task| task.discards_output) {
+                return None;
+            }
             let sidecar = naming::parse(&id)?.3.map(|name| format!("/{name}")).unwrap_or_default();
             let task = spec.task_name(&allocation.slot) + &sidecar;
             Some((id, Position { job: spec.reference(), task, sent: None }))

@@ -45,6 +45,11 @@ impl Filter {
         Ok(Self { since, until, starts })
     }
 
+    /// The same, but no output matches. A follower still sees the task end.
+    pub(super) fn without_output(self) -> Self {
+        Self { since: Some(self.until.unwrap_or(u64::MAX)), ..self }
+    }
+
     /// The parameters that pass it to a member.
     pub(super) fn query(&self) -> String {
         let since = self.since.map(|since| format!("&since={since}"));

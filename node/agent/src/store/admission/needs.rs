@@ -261,6 +261,7 @@ impl Needs<'_> {
             health: _,
             readiness: _,
             log: _,
+            discards_output: _,
             attached: _,
             has_image_volumes: _,
             // `fixed_app_ports`, `downloads` and `mounts` cover these.

@@ -60,7 +60,8 @@ const SERVICE: [(&str, Convert); 12] = [
     ("cpus deploy.resources.*.cpus", float),
     (
         "mem_limit mem_reservation memswap_limit shm_size build.shm_size \
-         deploy.resources.*.memory volumes.*.tmpfs.size",
+         deploy.resources.*.memory volumes.*.tmpfs.size \
+         blkio_config.device_read_bps.*.rate blkio_config.device_write_bps.*.rate",
         bytes,
     ),
     (

@@ -121,6 +121,7 @@ impl Mounts {
                 &mount["bind"],
                 "propagation create_host_path selinux",
             );
+            super::protection::check_mount(keys, mount)?;
             if mount["volume"].get("subpath").is_some() {
                 return Err(keys.fail("volumes", "volume subpaths are not supported"));
             }

@@ -13,7 +13,7 @@ use super::canonical::{milliseconds, text};
 use super::keys::Keys;
 use super::mounts::Mounts;
 use super::placement::{self, Spread, Tie};
-use super::{Site, StackJob, entries, hooks, items, networks, objects};
+use super::{Site, StackJob, entries, hooks, items, networks, objects, protection};
 use crate::file::project::{Condition, DEPENDS_ON_LABEL, ProjectJob, inherited_volumes};
 use crate::frameworks::health_check::HealthCheck;
 use crate::job::{JobRequest, Outside};
@@ -112,6 +112,8 @@ pub(super) fn job(
     }
     process(keys, service);
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
+    protection::limits(keys)?;
+    protection::check_service(keys)?;
     let hooks = hooks::translate(keys)?;
     objects::translate(keys, site, deployed);
     let shares = keys.take_if("cpu_shares", Value::is_u64).as_u64();
@@ -341,7 +343,10 @@ fn process(keys: &mut Keys<'_>, service: &str) {
             json!(if ids.is_empty() { count } else { format!("\"device={}\"", ids.join(",")) }),
         );
     }
-    if keys.left["logging"].get("driver").is_none_or(|it| it == "json-file" || it == "local") {
+    if keys.left["logging"]["driver"] == "none" {
+        keys.copy("logging.driver", "log_driver");
+    } else if keys.left["logging"].get("driver").is_none_or(|it| it == "json-file" || it == "local")
+    {
         keys.take("logging.driver");
         for option in ["max-size", "max-file"] {
             let value = keys.text(&format!("logging.options.{option}"));

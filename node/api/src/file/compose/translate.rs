@@ -16,7 +16,7 @@ use super::keys::Keys;
 use super::mounts::{LocalMount, LocalUse};
 use super::placement::is_released;
 use super::service::{self, Rules};
-use super::{Project, Site, entries, invalid, items, networks};
+use super::{Project, Site, entries, invalid, items, networks, protection};
 use crate::deploy::are_alike;
 use crate::file::project::{
     Condition, Home, NETWORK_LABEL, ProjectJob, Replace, ServiceRequest, UpRequest, VOLUME_LABEL,
@@ -253,6 +253,7 @@ impl Project {
                     }
                     _ if is_external => {}
                     "networks" => {
+                        protection::check_network(&keys)?;
                         labels.insert(PROJECT_LABEL.to_owned(), self.name.clone());
                         labels.insert(NETWORK_LABEL.to_owned(), key.clone());
                         let (name, internal) =

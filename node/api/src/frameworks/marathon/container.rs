@@ -214,9 +214,7 @@ fn parameters(
     let all = docker.list("parameters")?;
     let has_other_logs = all.iter().any(|own| {
         own.value["key"] == "log-driver"
-            && own.value["value"] != "json-file"
-            && own.value["value"] != "local"
-            && own.value["value"] != "none"
+            && ["json-file", "local", "none"].iter().all(|known| own.value["value"] != *known)
     });
     for parameter in all {
         let key = parameter.require("key")?.as_text()?;
