@@ -151,6 +151,7 @@ impl Projects {
                     paths: project.paths(reader),
                     layout: project.layout(reader),
                     checkouts: Some(project.checkouts(reader)),
+                    hostnames: reader.project(&project.namespace, &project.name).hostnames,
                 }
             })
             .await?)

@@ -60,6 +60,7 @@ impl ComposeText {
             deployed: &view.jobs,
             volumes: &view.volumes,
             paths: &view.paths,
+            hostnames: &view.hostnames,
             keeps_released: !is_forced,
             copies: project
                 .copies()

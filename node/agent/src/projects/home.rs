@@ -9,7 +9,7 @@ use gossip_core::spec::PROJECT_LABEL;
 use starling_api::access::Role;
 use starling_api::file::checkout::Origin;
 use starling_api::file::compose::{seed_volume, unseed_steps};
-use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home};
+use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home, Hostnames, ProjectRecord};
 use starling_api::frameworks::docker::{Record, text};
 use starling_api::types::Complaint;
 
@@ -99,7 +99,7 @@ impl Projects {
             .change_project(
                 principal,
                 (&project.namespace, &project.name),
-                |record: &mut starling_api::file::project::ProjectRecord| {
+                |record: &mut ProjectRecord| {
                     if let Some(Origin { checkout, .. }) = &origin {
                         record.checkouts = record.clone().known_checkouts();
                         checkout.add_to(&mut record.checkouts);
@@ -109,6 +109,20 @@ impl Projects {
                 },
             )
             .await
+    }
+
+    pub(super) async fn record_hostnames(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        hostnames: &Hostnames,
+    ) -> Result<(), ServiceError> {
+        if hostnames.is_empty() {
+            return Ok(());
+        }
+        let _alone = self.recording.lock().await;
+        let add = |record: &mut ProjectRecord| record.hostnames.extend(hostnames.clone());
+        self.agent.change_project(principal, (&project.namespace, &project.name), add).await
     }
 
     /// Makes a new container of a project mean the home node and its directory. Docker Compose removes

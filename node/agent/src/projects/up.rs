@@ -84,13 +84,14 @@ impl Projects {
         (profiles.namespace, profiles.project) = (project.namespace.clone(), project.name.clone());
         let conversion =
             Box::pin(Conversion::plan(self, principal, project.clone(), request)).await?;
-        let UpRequest { home, services, .. } = &conversion.request;
+        let UpRequest { home, services, hostnames, .. } = &conversion.request;
         self.record_profiles(principal, profiles).await?;
         self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
             .await?;
         let data_paths = services.values().flat_map(|service| service.spec.written_paths());
         let data_paths = data_paths.map(str::to_owned).collect();
         self.record_home(principal, &project, (home, origin), &data_paths).await?;
+        self.record_hostnames(principal, &project, hostnames).await?;
         conversion.begin(self).await?;
         Ok(self.roll_out(conversion, ack, warnings, translate))
     }
@@ -247,6 +248,14 @@ fn check_request(
         return Err(bad(format!("a project has at most {JOBS_MAX} services")));
     }
     request.prerequisites.check_sizes().map_err(ServiceError::invalid)?;
+    if let Some(name) = request.hostnames.iter().find_map(|(name, hostname)| {
+        let task =
+            services.get(name).and_then(|service| service.spec.groups.first()?.tasks.first());
+        let own = task.and_then(|task| task.run.container()?.hostname.as_ref());
+        (own != Some(hostname)).then_some(name)
+    }) {
+        return Err(bad(format!("the request has no service {name:.100} with that host name")));
+    }
     let mut names = BTreeMap::new();
     for (name, ServiceRequest { spec, dependencies, .. }) in services {
         if let Some(unknown) = starling_api::decode::unknown_in_spec(spec).into_iter().next() {

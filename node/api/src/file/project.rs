@@ -68,6 +68,10 @@ impl Home {
     }
 }
 
+/// By service, the host names that the containers had before an import. Programs such as RabbitMQ
+/// store their data under that name.
+pub type Hostnames = BTreeMap<String, String>;
+
 /// The document of a project. It outlives `down`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -82,6 +86,8 @@ pub struct ProjectRecord {
     pub definitions: BTreeSet<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checkouts: Vec<Checkout>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hostnames: Hostnames,
 }
 
 /// Where a project's data is. An older agent would drop these fields from a [`ProjectRecord`].
@@ -192,6 +198,9 @@ pub struct ProjectView {
     /// The directories from which it was deployed. Null if the agent records none.
     #[serde(default)]
     pub checkouts: Option<Vec<Checkout>>,
+    /// By service, the host names that an import has kept.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hostnames: Hostnames,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -388,6 +397,9 @@ pub struct UpRequest {
     /// Whether another engine has run the project in its directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_imported: bool,
+    /// By service, the host names to record for later requests.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hostnames: Hostnames,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
 }

@@ -264,6 +264,7 @@ impl Deployment {
             deployed: &self.view.jobs,
             volumes: &self.view.volumes,
             paths: &self.view.paths,
+            hostnames: &self.view.hostnames,
             check: check_flags,
         };
         let mut stack = project.translate(&site)?;

@@ -304,6 +304,23 @@ impl Source {
                     job.service, group.count
                 ));
             }
+            // An earlier import may have recorded the name of a container that Docker has replaced.
+            if !own.is_empty() && stack.hostnames.remove(&job.service).is_some() {
+                job.set_hostname(None);
+            }
+            let names = own.iter().map(|container| text(&container["Config"]["Hostname"]));
+            let names = Vec::from_iter(BTreeSet::from_iter(names.filter(|name| !name.is_empty())));
+            match names[..] {
+                [] => {}
+                [name] => {
+                    let kept = job.keep_hostname(name).then(|| name.to_owned());
+                    stack.hostnames.extend(kept.map(|name| (job.service.clone(), name)));
+                }
+                _ => stack.warnings.push(format!(
+                    "the replicas of {} get new host names, as when Docker recreates them",
+                    job.service
+                )),
+            }
             let Some(task) = job.spec.tasks_mut().next() else { continue };
             if let Some(image) = task.run.image_mut() {
                 // Its tag may have moved since, and a newer database may not open the data.

@@ -170,6 +170,10 @@ impl UpArgs {
             if job.spec.global {
                 return Err(refused("it has one replica on each node"));
             }
+            // Replicas cannot share an imported host name.
+            if *count > 1 && stack.hostnames.remove(service).is_some() {
+                job.set_hostname(None);
+            }
             job.spec.groups.iter_mut().for_each(|it| {
                 (it.count, it.prefers) = (*count, it.prefers.filter(|_| *count <= 1))
             });

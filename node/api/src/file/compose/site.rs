@@ -5,7 +5,7 @@ use std::path::Path;
 
 use gossip_core::object_ref::FileAccess;
 
-use crate::file::project::{Home, ProjectJob};
+use crate::file::project::{Home, Hostnames, ProjectJob};
 use crate::file::storage::Layout;
 use crate::job::Check;
 
@@ -28,6 +28,7 @@ pub struct Site<'a> {
     pub volumes: &'a BTreeSet<String>,
     /// The host paths that the project mounts, or has written.
     pub paths: &'a BTreeSet<String>,
+    pub hostnames: &'a Hostnames,
     pub copies: u8,
     pub layout: &'a Layout,
     pub check: Check,
@@ -43,6 +44,7 @@ impl<'a> Site<'a> {
     /// A new project, for a caller without files.
     pub fn new(namespace: &'a str, home: &'a Home, check: Check) -> Self {
         static NONE: BTreeSet<String> = BTreeSet::new();
+        static UNNAMED: Hostnames = BTreeMap::new();
         static PLAIN: Layout = Layout(BTreeMap::new());
         Self {
             namespace,
@@ -55,6 +57,7 @@ impl<'a> Site<'a> {
             deployed: &[],
             volumes: &NONE,
             paths: &NONE,
+            hostnames: &UNNAMED,
             copies: 1,
             layout: &PLAIN,
             check,

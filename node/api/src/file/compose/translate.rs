@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use gossip_core::container::{NetworkSpec, Trust};
 use gossip_core::id::ContentHash;
 use gossip_core::object::Kind;
-use gossip_core::spec::{JobSpec, PROJECT_LABEL};
+use gossip_core::spec::{JobSpec, PROJECT_LABEL, Program};
 use serde_json::Value;
 
 use super::canonical::text;
@@ -19,8 +20,8 @@ use super::service::{self, Rules};
 use super::{Project, Site, entries, invalid, items, networks, protection};
 use crate::deploy::are_alike;
 use crate::file::project::{
-    Condition, Home, NETWORK_LABEL, ProjectJob, Replace, ServiceRequest, UpRequest, VOLUME_LABEL,
-    start_order,
+    Condition, Home, Hostnames, NETWORK_LABEL, ProjectJob, Replace, ServiceRequest, UpRequest,
+    VOLUME_LABEL, start_order,
 };
 use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use crate::file::storage::Parts;
@@ -54,6 +55,8 @@ pub struct Stack {
     pub profiles: ProfileNeeds,
     /// Each comes after those that it depends on.
     pub jobs: Vec<StackJob>,
+    /// The imported host names that its jobs have.
+    pub hostnames: Hostnames,
     pub warnings: Vec<String>,
 }
 
@@ -89,6 +92,31 @@ pub struct StackJob {
     pub unreplicated: BTreeSet<String>,
     /// Whether it stays on one node.
     pub is_pinned: bool,
+}
+
+impl StackJob {
+    /// Gives the service this host name, unless it has one or needs one for each replica. Returns
+    /// whether it did.
+    pub fn keep_hostname(&mut self, name: &str) -> bool {
+        let is_single = !self.spec.global && self.spec.groups.iter().all(|group| group.count <= 1);
+        let task = self.spec.groups.first().and_then(|group| group.tasks.first());
+        let Some(container) = task.and_then(|task| task.run.container()) else { return false };
+        let has_name = container.hostname.is_some()
+            || container.has_trust(Trust::HostUts)
+            || matches!(container.network, NetworkSpec::Host | NetworkSpec::Job(_));
+        if is_single && !has_name {
+            self.set_hostname(Some(name));
+        }
+        is_single && !has_name
+    }
+
+    pub fn set_hostname(&mut self, name: Option<&str>) {
+        if let Some(task) = self.spec.tasks_mut().next()
+            && let Program::Container(container) = &mut task.run
+        {
+            container.hostname = name.map(str::to_owned);
+        }
+    }
 }
 
 /// An image to build from a Dockerfile.
@@ -179,7 +207,12 @@ impl Project {
         self.resources(site, &mut stack)?;
         let mut left = BTreeMap::new();
         for (name, value) in self.services() {
-            let (job, warnings) = self.service(name, value, site)?;
+            let (mut job, warnings) = self.service(name, value, site)?;
+            if let Some(hostname) = site.hostnames.get(name)
+                && job.keep_hostname(hostname)
+            {
+                stack.hostnames.insert(name.clone(), hostname.clone());
+            }
             left.insert(name, job);
             stack.warnings.extend(warnings);
         }
@@ -401,12 +434,15 @@ impl Stack {
             )
         };
         let parts = self.parts();
+        let mut hostnames = self.hostnames;
+        hostnames.retain(|service, _| self.jobs.iter().any(|job| job.service == *service));
         let services = self.jobs.into_iter().map(request).collect();
         UpRequest {
             home,
             origin: None,
             moves_home: false,
             is_imported: false,
+            hostnames,
             services,
             prerequisites,
             profiles: self.profiles,
