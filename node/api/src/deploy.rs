@@ -195,6 +195,7 @@ fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
                 it.project_volume.take_if(|volume| volume.paths.is_empty());
             }
         }
+        task.run.image_mut().into_iter().for_each(|image| image.pull = image.pull.stored());
         let is_shipped = matches!(task.run, Program::Process { .. });
         if let Some(image) = task.run.image_mut().filter(|_| dry_run || !is_shipped) {
             (image.id, image.bytes, image.layers, image.pins) = Default::default();

@@ -101,7 +101,7 @@ pub(super) async fn reuse_images(
     {
         if let Some((image, pinned)) = task.run.image_mut().zip(other.run.image())
             && image.name == pinned.name
-            && image.pull != Pull::Always
+            && matches!(image.pull, Pull::Missing | Pull::Never)
         {
             image.clone_from(pinned);
         }

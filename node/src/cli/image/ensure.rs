@@ -49,6 +49,7 @@ pub(in crate::cli) async fn ensure(
 async fn one(image: &mut ImageSpec, client: &mut Client, out: Output) -> Result<(), Failed> {
     let pull = match image.pull {
         Pull::Always => "always",
+        Pull::Newer => "newer",
         Pull::Missing | Pull::Never => "missing",
     };
     let platform = crate::cli::image::platform_query(image.platform.as_deref());

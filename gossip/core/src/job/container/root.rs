@@ -126,11 +126,19 @@ pub enum Pull {
     Always,
     /// Never: it is here, or the job is refused.
     Never,
+    /// Also when the cluster's image came from a registry that answers and has another one by now.
+    /// It applies to one submission, and is stored as `Missing`.
+    Newer,
 }
 
 impl Pull {
     fn is_usual(&self) -> bool {
-        *self == Self::default()
+        matches!(self, Self::Missing | Self::Newer)
+    }
+
+    /// What a stored job has.
+    pub fn stored(self) -> Self {
+        if self.is_usual() { Self::Missing } else { self }
     }
 }
 

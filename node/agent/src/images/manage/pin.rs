@@ -141,6 +141,8 @@ pub(crate) async fn pin(
         }
         let is_process = matches!(task.run, Program::Process { .. });
         let Some(image) = task.run.image_mut() else { continue };
+        let pull = image.pull;
+        image.pull = pull.stored();
         // Policies and tags go by name, so a limited token cannot choose what a name stands for.
         let claimed =
             match principal.namespace.as_ref().filter(|_| !is_process && image.id.is_some()) {
@@ -171,15 +173,9 @@ pub(crate) async fn pin(
         let pinned = match known.get(&key) {
             Some(pinned) => pinned.clone(),
             None => {
-                let pinned = find(
-                    manager,
-                    principal,
-                    &image.name,
-                    image.pull,
-                    image.platform.clone(),
-                    secrets,
-                )
-                .await?;
+                let pinned =
+                    find(manager, principal, &image.name, pull, image.platform.clone(), secrets)
+                        .await?;
                 notices.extend(pinned.notices().cloned());
                 known.insert(key, pinned.clone());
                 pinned
@@ -239,14 +235,33 @@ pub(super) async fn known(
     if pinned.pins.as_ref().is_some_and(|it| it.digest.is_none() && !targets.are_covered_by(it)) {
         pinned = resolve(manager, text, Others::Awaited).await?.unwrap_or(pinned);
     }
+    let mut unchecked = None;
+    // An image that was loaded or built has no source, and a digest never moves.
+    if let Some(source) =
+        pinned.source.as_ref().filter(|_| pull == Pull::Newer && !text.contains('@'))
+    {
+        match platforms::has_moved(manager, pinned.id, source).await {
+            Ok(true) => return Ok(Err(Vec::new())),
+            Ok(false) => {}
+            Err(why) => {
+                unchecked = Some(format!(
+                    "using the cluster's {text}, because its registry could not be checked: {why}"
+                ));
+            }
+        }
+    }
     if pull != Pull::Never
+        && unchecked.is_none()
         && let (Some(source), Some(pins)) = (&pinned.source, &mut pinned.pins)
         && targets.unpinned(source, pins).is_some()
     {
         platforms::complete(manager, pinned.id, source, pins).await;
     }
     match pinned.for_job(text, targets) {
-        Ok(pinned) => Ok(Ok(pinned)),
+        Ok(mut pinned) => {
+            pinned.notice = pinned.notice.or(unchecked);
+            Ok(Ok(pinned))
+        }
         Err(error) if pull == Pull::Never => Err(failed(&error)),
         Err(_other_platform) => Ok(Err(Vec::new())),
     }
@@ -483,7 +498,7 @@ pub(super) fn not_pulled(
         return unknown(text, unheard).because(format!("{}: {}", name.host(), chain(error)));
     }
     let refused = failed(error).told(|what| match pull {
-        Pull::Always => format!("{text} cannot be pulled: {what}"),
+        Pull::Always | Pull::Newer => format!("{text} cannot be pulled: {what}"),
         Pull::Missing | Pull::Never => format!("no member has {text}, and {what}"),
     });
     let because = |refused: ServiceError, (node, why)| {

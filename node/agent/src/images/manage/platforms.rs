@@ -138,11 +138,26 @@ pub(super) async fn complete(
 ) {
     let Some(architecture) = source.architectures.first() else { return };
     let pinned = PinnedImage { id, digest: Some(source.digest), manifest: Some(source.manifest) };
-    let fetching = pull_manifests(manager, &source.name, architecture, pinned);
+    let fetching = pull_manifests(manager, &source.name, architecture, id, Some(pinned));
     match tokio::time::timeout(MANIFESTS_WITHIN, fetching).await {
         Ok(Ok(Some(fetched))) if fetched.digest == source.digest => {
             pins.images.extend(sibling_pins(&fetched))
         }
         outcome => tracing::warn!(image = %source.name, ?outcome, "cannot fetch the pinned index"),
+    }
+}
+
+/// Whether the tag that an image came from names something else by now.
+pub(super) async fn has_moved(
+    manager: &ImageManager,
+    id: Digest,
+    source: &ImageSource,
+) -> Result<bool, String> {
+    let architecture = source.architectures.first().map_or(local_architecture(), String::as_str);
+    let fetching = Box::pin(pull_manifests(manager, &source.name, architecture, id, None));
+    match tokio::time::timeout(MANIFESTS_WITHIN, fetching).await {
+        Ok(Ok(fetched)) => Ok(fetched.is_none_or(|fetched| fetched.digest != source.digest)),
+        Ok(Err(error)) => Err(starling_api::text::chain(&error)),
+        Err(_late) => Err(format!("no answer within {} s", MANIFESTS_WITHIN.as_secs())),
     }
 }

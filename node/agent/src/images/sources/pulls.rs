@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use gossip_core::container::architecture_of;
 use runtime::image::{
-    self, ImageError, ImageInfo, ImageSource, Origin, PinnedImage, Platform, PullOptions,
+    self, Digest, ImageError, ImageInfo, ImageSource, Origin, PinnedImage, Platform, PullOptions,
     Reference, RegistryError,
 };
 
@@ -130,19 +130,20 @@ fn is_denial(error: &RegistryError) -> bool {
     error.wants_credentials() || matches!(error, RegistryError::NoRepository { .. })
 }
 
-/// Fetches the members' manifests from the index of an image that is pinned for `architecture`.
+/// Fetches the members' manifests for the image `id`: from its pinned index, or else by its tag.
 pub(crate) async fn pull_manifests(
     manager: &ImageManager,
     name: &Reference,
     architecture: &str,
-    pinned: PinnedImage,
+    id: Digest,
+    pinned: Option<PinnedImage>,
 ) -> Result<Option<ImageSource>, ImageError> {
-    let secrets = PullSecrets::of_image(&manager.agent, pinned.id).await;
+    let secrets = PullSecrets::of_image(&manager.agent, id).await;
     let mut logins = super::logins(manager, secrets, name.host()).await?;
     let mut options = PullOptions {
         architectures: member_architectures(manager).await,
         platform: parse_platform(architecture),
-        pinned: Some(pinned),
+        pinned,
         ..Default::default()
     };
     loop {

@@ -60,7 +60,7 @@ pub(super) fn check_service(keys: &Keys<'_>) -> Result<(), Complaint> {
         let given = text(value).unwrap_or_default();
         // Sharing another container's namespace restricts nothing.
         let is_shared = key == "ipc" && given.contains(':');
-        if !value.is_null() && !given.is_empty() && !is_shared && !harmless.contains(&&*given) {
+        if !given.is_empty() && !is_shared && !harmless.contains(&&*given) {
             return Err(keys.fail(key, &format!("this restriction cannot be enforced; {next}")));
         }
     }

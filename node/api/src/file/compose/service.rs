@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_core::container::ContainerSpec;
+use gossip_core::container::{ContainerSpec, Pull};
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{
     FAILOVER_LABEL, JobKind, JobSpec, OnLoss, PROJECT_LABEL, Program, SERVICE_LABEL,
@@ -93,6 +93,12 @@ pub(super) fn job(
     let policy = keys.take_if("pull_policy", |it| {
         ["always", "never", "missing", "build"].iter().any(|known| it == known)
     });
+    let is_periodic = |policy: &str| {
+        ["daily", "weekly", "refresh"].contains(&policy) || policy.starts_with("every_")
+    };
+    let refreshes =
+        !keys.take_if("pull_policy", |it| it.as_str().is_some_and(is_periodic)).is_null();
+    keys.take_if("pull_refresh_after", |_| refreshes);
     let mut build = keys.left.get("build").is_some().then(|| project.build(keys, &image));
     let platform = keys.text("platform");
     build
@@ -139,6 +145,9 @@ pub(super) fn job(
     for task in spec.tasks_mut().take(1) {
         task.health = task.health.take().or(health.clone());
         task.hooks.clone_from(&hooks);
+        if let Some(image) = task.run.image_mut().filter(|_| refreshes && build.is_none()) {
+            image.pull = Pull::Newer;
+        }
         let words = entrypoint.as_array().map(|all| {
             all.iter()
                 .filter_map(Value::as_str)

@@ -80,6 +80,9 @@ pub fn admit(
     if let (Resource::Job, Some(old)) = (resource, old) {
         keep_generated(&mut object, old);
     }
+    if let Some(old) = old {
+        defaults::keep_pull_policies(&mut object, old);
+    }
     defaults::apply(resource, &mut object);
     if resource == Resource::Secret {
         warnings.extend(secrets::keep_values(&mut object, old)?);

@@ -5,6 +5,7 @@ pub(super) mod files;
 mod probe;
 mod storage;
 
+use gossip_core::container::Pull;
 use gossip_core::pod::{Content, File, FsGroup, PodTask};
 use gossip_core::spec::{Program, TaskSpec};
 use serde::Serialize;
@@ -67,8 +68,6 @@ impl Container {
         field.allow(&FIELDS)?;
         let mut it = Self::default();
         it.set("image", field.require("image")?.as_text()?);
-        // An image that was loaded into the cluster has no registry, so `latest` does not imply
-        // Always.
         it.set(
             "pull",
             field.text("imagePullPolicy")?.map(|it| {
@@ -133,6 +132,12 @@ impl Container {
             sub_paths: self.storage.sub_paths.clone(),
             ..self.pod.clone()
         }));
+        if let Some(image) = task.run.image_mut()
+            && !self.fields.contains_key("pull")
+            && machinery::defaults::is_latest(&image.name)
+        {
+            image.pull = Pull::Newer;
+        }
         if let Program::Container(it) = &mut task.run {
             it.entrypoint.clone_from(&self.entrypoint);
             (it.mounts, it.provided) = (self.storage.mounts.clone(), self.storage.provided.clone());

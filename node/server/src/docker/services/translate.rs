@@ -283,7 +283,17 @@ pub(super) async fn job(
     }
     job.update.anew = force;
     job.tasks_mut().for_each(|it| it.streams = streams);
-    job.labels.insert(SPEC_LABEL.to_owned(), sent.to_string());
+    let sent = sent.to_string();
+    // Docker's client would resolve the tag for a creation, a new image and a repeated deployment,
+    // but not for a scaling.
+    let is_repeated = old.is_some_and(|old| old.labels.get(SPEC_LABEL) == Some(&sent));
+    for image in job.tasks_mut().filter_map(|task| task.run.image_mut()) {
+        let is_known = old.is_some_and(|old| old.images().any(|own| own.name == image.name));
+        if is_repeated || !is_known {
+            image.pull = gossip_core::container::Pull::Newer;
+        }
+    }
+    job.labels.insert(SPEC_LABEL.to_owned(), sent);
     Ok((job, it.warnings))
 }
 

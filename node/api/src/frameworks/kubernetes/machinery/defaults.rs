@@ -3,6 +3,7 @@
 //! Invariant: applying them twice changes nothing, and no value makes them panic.
 
 use data_encoding::BASE64;
+use runtime::image::Reference;
 use serde_json::{Value, json};
 
 use super::types::{Field, Form, Type};
@@ -36,6 +37,33 @@ pub(super) fn completed(resource: Resource, object: &Value) -> Value {
     object
 }
 
+/// Keeps `IfNotPresent` for each container whose image is unchanged. Otherwise an unchanged manifest
+/// would alter an object that was stored with this default.
+pub fn keep_pull_policies(object: &mut Value, old: &Value) {
+    for pod in ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"] {
+        for list in ["containers", "initContainers"] {
+            let pointer = format!("{pod}/{list}");
+            let before = old.pointer(&pointer).and_then(Value::as_array);
+            let containers = object.pointer_mut(&pointer).and_then(Value::as_array_mut);
+            for container in containers.into_iter().flatten().filter(|own| own.is_object()) {
+                let had_default = before.into_iter().flatten().any(|other| {
+                    other["imagePullPolicy"] == "IfNotPresent"
+                        && ["name", "image"].iter().all(|key| other[*key] == container[*key])
+                });
+                if had_default {
+                    fill(container, json!({ "imagePullPolicy": "IfNotPresent" }));
+                }
+            }
+        }
+    }
+}
+
+/// Whether the image has the tag `latest`, or neither a tag nor a digest.
+pub fn is_latest(image: &str) -> bool {
+    let name = image.parse::<Reference>();
+    name.is_ok_and(|name| name.digest().is_none() && name.tag() == Some("latest"))
+}
+
 fn visit(field: Field, value: &mut Value) {
     if field.is_struct() && value.is_object() {
         fill(value, constants(field.type_name));
@@ -66,9 +94,7 @@ fn constants(type_name: &str) -> Value {
         | "DownwardAPIVolumeSource"
         | "ProjectedVolumeSource"
         | "SecretVolumeSource" => json!({ "defaultMode": 0o644 }),
-        // Kubernetes always pulls the tag `latest`. Here an image may exist only in the cluster.
         "Container" => json!({
-            "imagePullPolicy": "IfNotPresent",
             "terminationMessagePath": "/dev/termination-log",
             "terminationMessagePolicy": "File",
         }),
@@ -133,6 +159,11 @@ fn constants(type_name: &str) -> Value {
 /// Sets the fields of an object that depend on its other fields.
 fn derive(type_name: &str, value: &mut Value) {
     match type_name {
+        // Kubernetes sets `Always` for `latest`, which would fail for an image that is only in the
+        // cluster. Without a policy, the tag is checked at its registry if that is possible.
+        "Container" if !is_latest(value["image"].as_str().unwrap_or_default()) => {
+            fill(value, json!({ "imagePullPolicy": "IfNotPresent" }));
+        }
         "DaemonSetUpdateStrategy" if value["type"] == "RollingUpdate" => {
             fill(value, json!({ "rollingUpdate": { "maxSurge": 0, "maxUnavailable": 1 } }));
         }
