@@ -148,5 +148,12 @@ def test_pull(cluster: Cluster) -> None:
         registry.publish(archives()["rare"], "app")
         expect("changes before pull", project.up(), [])
         project.compose("pull")
-    expect("changes after pull", project.up(), ["pulled"])
-    project.sh("pulled", "ls /rare")
+        expect("changes after pull", project.up(), ["pulled"])
+        project.sh("pulled", "ls /rare")
+
+        daily = {"pull_policy": "daily"}
+        project.define({"pulled": pulled | daily, "loaded": service() | daily})
+        registry.publish(archives()["busybox"], "app")
+        project.up()
+        project.sh("pulled", "test ! -e /rare")
+    expect("changes without the registry", project.up(), [])

@@ -1,8 +1,8 @@
 //! Loading and translating small projects from memory.
 
-use gossip_core::container::{MountSpec, Provided};
+use gossip_core::container::{Hook, MountSpec, Provided, Pull};
 use gossip_core::id::NodeId;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, JobSpec, TaskSpec};
 
 use super::*;
 use crate::file::project::Home;
@@ -240,5 +240,93 @@ fn bad_copies_are_refused() {
         ),
     ] {
         assert_eq!(replicated(service, top).expect_err(top).code, "bad_file", "{service}");
+    }
+}
+
+fn task_of(service: &str, top: &str) -> Result<TaskSpec, Complaint> {
+    let text = format!("services: {{web: {{image: a, {service}}}}}\n{top}");
+    Ok(translate(&text, true, &[])?.jobs.remove(0).spec.groups.remove(0).tasks.remove(0))
+}
+
+#[test]
+fn hooks_keep_their_order_and_options() {
+    let service = "pre_stop: [{command: save 'a b', user: 0, working_dir: /d, environment: [A=1]}, \
+        {command: [sync]}], post_start: [{command: init, privileged: false}]";
+    let task = task_of(service, "").expect("valid");
+    let plain = |program: &str| Hook { argv: vec![program.to_owned()], ..Hook::default() };
+    let save = Hook {
+        argv: vec!["save".to_owned(), "a b".to_owned()],
+        env: [("A".to_owned(), "1".to_owned())].into(),
+        directory: Some("/d".to_owned()),
+        user: Some("0".to_owned()),
+    };
+    assert_eq!(task.pre_stop(), [save, plain("sync")]);
+    assert_eq!(task.post_start(), [plain("init")]);
+    let spec = JobSpec::of_task("web".to_owned(), JobKind::Batch, 1, task);
+    let stored = JobSpec::from_blob(&spec.to_blob().expect("valid").1).expect("readable");
+    assert_eq!((stored.version, &stored.groups), (27, &spec.groups));
+}
+
+#[test]
+fn what_cannot_be_run_or_enforced_is_refused() {
+    let bridge = |option: &str| {
+        format!("networks: {{default: {{driver_opts: {{com.docker.network.bridge.{option}}}}}}}")
+    };
+    for service in [
+        "pre_stop: {command: a}",
+        "pre_stop: [a]",
+        "pre_stop: [{user: root}]",
+        "pre_stop: [{command: a, timeout: 1}]",
+        "post_start: [{command: a, privileged: true}]",
+        "post_start: [{command: a, working_dir: relative}]",
+        "runtime: runsc",
+        "isolation: hyperv",
+        "cgroup_parent: small.slice",
+        "storage_opt: {size: 1G}",
+        "ipc: none",
+        "build: {context: ., network: none}",
+        "volumes: [{type: bind, source: /srv, target: /a, bind: {recursive: disabled}}]",
+    ] {
+        assert!(task_of(service, "").is_err(), "{service}");
+    }
+    for option in
+        ["enable_icc: 'false'", "enable_ip_masquerade: false", "host_binding_ipv4: 127.0.0.1"]
+    {
+        assert!(task_of("", &bridge(option)).is_err(), "{option}");
+    }
+    assert!(task_of("runtime: runc, ipc: shareable", &bridge("enable_icc: 'true'")).is_ok());
+}
+
+#[test]
+fn restrictions_and_pull_policies_reach_the_task() {
+    let service = "logging: {driver: none}, cpu_quota: 25000, cpu_period: 50000, \
+        blkio_config: {device_write_bps: [{path: /dev/sda, rate: 1mb}]}";
+    let task = task_of(service, "").expect("valid");
+    assert!(task.discards_output);
+    assert_eq!((task.limits.cpu_milli, task.limits.io.len()), (Some(500), 1));
+    for (policy, pull) in
+        [("missing", Pull::Missing), ("daily", Pull::Newer), ("every_12h", Pull::Newer)]
+    {
+        let task = task_of(&format!("pull_policy: {policy}"), "").expect("valid");
+        assert_eq!(task.run.image().map(|image| image.pull), Some(pull), "{policy}");
+    }
+}
+
+#[test]
+fn an_imported_host_name_goes_only_to_a_single_container_without_one() {
+    let home = Home { node: NodeId::new([0xab; 32]), directory: None, files: Vec::new() };
+    let hostnames = [("web".to_owned(), "0123456789ab".to_owned())].into();
+    let site = Site { hostnames: &hostnames, ..Site::new("default", &home, |_| Ok(())) };
+    for (service, expected) in [
+        ("", Some("0123456789ab")),
+        ("hostname: own", Some("own")),
+        ("network_mode: host", None),
+        ("deploy: {replicas: 2}", None),
+    ] {
+        let text = format!("services: {{web: {{image: a, {service}}}}}");
+        let project = load(&[("compose.yaml", &text)]).expect("valid");
+        let stack = project.translate(&site).expect("translates");
+        let container = stack.jobs[0].spec.groups[0].tasks[0].run.container().expect("a container");
+        assert_eq!(container.hostname.as_deref(), expected, "{service}");
     }
 }

@@ -1,7 +1,7 @@
 //! Manifests, from their text to their jobs.
 
 use super::pod::released;
-use gossip_core::container::ReplicaField;
+use gossip_core::container::{Pull, ReplicaField};
 use gossip_core::moment::WallTime;
 use gossip_core::spec::JobKind;
 use rand::{RngExt as _, SeedableRng as _};
@@ -176,4 +176,31 @@ fn a_pod_from_kube_node_is_admitted() {
     };
     assert_eq!(check(Value::Null), Ok(()));
     assert!(check(true.into()).is_err());
+}
+
+#[test]
+fn only_the_tag_latest_without_a_policy_is_checked_at_its_registry() {
+    let pull = |object: &Value| {
+        let spec = job(object, &[]).expect("valid").spec;
+        spec.groups[0].tasks[0].run.image().expect("an image").pull
+    };
+    let with = |image: &str, policy: Option<&str>| {
+        let mut object = web();
+        let container = &mut object["spec"]["template"]["spec"]["containers"][0];
+        container["image"] = image.into();
+        policy.into_iter().for_each(|policy| container["imagePullPolicy"] = policy.into());
+        object
+    };
+    for (image, policy, expected) in [
+        ("nginx", None, Pull::Newer),
+        ("registry.local:5000/nginx:latest", None, Pull::Newer),
+        ("nginx:1", None, Pull::Missing),
+        ("nginx", Some("IfNotPresent"), Pull::Missing),
+        ("nginx", Some("Always"), Pull::Always),
+    ] {
+        assert_eq!(pull(&with(image, policy)), expected, "{image} {policy:?}");
+    }
+    let (mut unchanged, stored) = (with("nginx", None), with("nginx", Some("IfNotPresent")));
+    machinery::defaults::keep_pull_policies(&mut unchanged, &stored);
+    assert_eq!(unchanged, stored);
 }
