@@ -1,7 +1,9 @@
 """NetworkPolicies, open namespaces, and the pods and names of Services."""
 
+import json
 from dataclasses import replace
 
+from ..access.front_ends import ingress
 from ..common import run
 from ..frameworks.wire import Json
 from .kubectl import IDLE, PORT, Kubectl, eventually, manifest, pod
@@ -30,6 +32,33 @@ def connects(kubectl: Kubectl, host: str, port: int = 80) -> bool:
 
 def serves(url: str) -> bool:
     return run("curl", "-fsm1", "-H", "Host: policy.test", url, check=False).returncode == 0
+
+
+def test_restricted_ingress(target: Target) -> None:
+    kubectl, host = target.kubectl, target.hosts[0]
+    routes = {"admin.test/admin": "admin"}
+    login = {"nginx.ingress.kubernetes.io/auth-type": "basic"}
+    body = json.dumps(ingress("admin", routes, login, ingressClassName="nginx"))
+    assert kubectl.run("create", "-f-", stdin=body, check=False).returncode == 1
+    assert kubectl.names("ingresses") == []
+
+    def state() -> tuple[set[str], bool]:
+        curl = ["curl", "-sm2", "-o", "/dev/null", "-w", "%{http_code}", "-H", "Host: admin.test"]
+        urls = [f"{host.address}{path}" for path in ("/admin", "//admin")]
+        codes = {run(*curl, url, check=False).stdout for url in urls}
+        problems = {problem["code"] for problem in host.json("status")["problems"]}
+        return codes, "ingress_restricted" in problems
+
+    # The Service has no pods, so a route that is served answers 503.
+    kubectl.apply(
+        service("admin"), ingress("admin", routes), ingress("site", {"admin.test": "admin"})
+    )
+    eventually("the routes", state, ({"503"}, False))
+    kubectl("annotate", "service/admin", "haproxy.org/auth-type=basic-auth")
+    eventually("the restriction", state, ({"403"}, True))
+    kubectl("annotate", "service/admin", "haproxy.org/auth-type-")
+    eventually("the routes again", state, ({"503"}, False))
+    kubectl("delete", "ingress/admin", "ingress/site", "service/admin")
 
 
 def test_ingress_policy(target: Target) -> None:

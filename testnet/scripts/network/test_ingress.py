@@ -2,13 +2,15 @@
 
 import json
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 from ..access.front_ends import ingress
 from ..cluster import Cluster
 from ..common import Agent, expect, run, wait_until
-from ..common.hosts import GATEWAY
+from ..common.hosts import GATEWAY, Host
 from ..kubernetes.kubectl import as_list, manifest
 from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
 from .lab import background, certificate, pebble
@@ -28,6 +30,7 @@ from .steps import (
     port_forward,
     ready_tasks,
     sampling,
+    service_view,
     start_service,
     status,
     tasks_of,
@@ -36,6 +39,8 @@ from .toolbox import LARGE_BYTES, TOOLBOX, UDP_PORT
 
 # Flags after the image would go to the container.
 SUBMIT = [*RUN, "--json", "-d", "--replicas", "1"]
+ENTRY_LABEL = "starling.entry"
+PUBLIC_ADDRESS = "203.0.113.2"
 
 
 def expect_echo(*wsdump: str) -> None:
@@ -48,6 +53,33 @@ def expect_echo(*wsdump: str) -> None:
         it.stdin.close()
         it.terminate()
         it.wait()
+
+
+def answers(*request: str) -> bool:
+    return run("curl", "-fsm1", *request, check=False).returncode == 0
+
+
+@contextmanager
+def entry_node(host: Host) -> Iterator[None]:
+    host.cli("node", "label", host.name, ENTRY_LABEL)
+    try:
+        yield
+    finally:
+        host.cli("node", "label", host.name, "--rm", ENTRY_LABEL)
+
+
+@contextmanager
+def public_interface(host: Host) -> Iterator[None]:
+    """Connect the test's interface `wan` to a second interface of the host."""
+    pid = host.prefix[host.prefix.index("-t") + 1]
+    run("ip", "link", "add", "wan", "type", "veth", "peer", "name", "eth1", "netns", pid)
+    try:
+        run("ip", "-batch", "-", stdin="address add 203.0.113.9/24 dev wan\nlink set wan up\n")
+        setup = f"address add {PUBLIC_ADDRESS}/24 dev eth1\nlink set eth1 up\n"
+        run(*host.prefix, "ip", "-batch", "-", stdin=setup)
+        yield
+    finally:
+        run("ip", "link", "delete", "wan")
 
 
 def test_ingress_ports(cluster: Cluster) -> None:
@@ -73,10 +105,65 @@ def test_ingress_ports(cluster: Cluster) -> None:
         cluster, "hidden", *on(n3), *CHECKED, "-p", "published=8081,target=80,mode=ingress"
     )
     ready_tasks(cluster, "hidden")
-    expect("node", json.loads(run(*CURL, f"{n1.address}:8081").stdout)["node"], n3.name)
-    n1.cli("rm", "hidden")
-    refused = ["curl", "-sm", "5", f"{n1.address}:8081"]
-    eventually("the port to close", lambda: run(*refused, check=False).returncode, 7)
+    url = f"{n1.address}:8081"
+    expect("an answer on a subnet that n3 is not in", answers(url), False)
+    expect("node for the host", json.loads(run(*n1.prefix, *CURL, url).stdout)["node"], n3.name)
+    expect("node for a container", client_on(cluster, n1).get(url)["node"], n3.name)
+    with entry_node(n1):
+        expect(
+            "node",
+            json.loads(wait_until("the port", lambda: run(*CURL, url).stdout))["node"],
+            n3.name,
+        )
+        n1.cli("rm", "hidden")
+        refused = ["curl", "-sm", "5", url]
+        eventually("the port to close", lambda: run(*refused, check=False).returncode, 7)
+
+
+def test_public_interface(cluster: Cluster) -> None:
+    """n2 also has a public interface, and the service runs on n1 at first."""
+    n1, n2, _ = cluster.hosts
+    tcp = "published=8087,target=80,mode=ingress"
+    udp = f"published=8087,target={UDP_PORT},protocol=udp,mode=ingress"
+
+    def answers_datagram(address: str) -> bool:
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            client.settimeout(1)
+            client.sendto(b"\n", (address, 8087))
+            try:
+                return bool(client.recv(100))
+            except TimeoutError:
+                return False
+
+    def open_paths() -> set[str]:
+        paths = {
+            "lan": answers(f"{n2.address}:8087"),
+            "lan udp": answers_datagram(n2.address),
+            "public": answers(f"{PUBLIC_ADDRESS}:8087"),
+            "public udp": answers_datagram(PUBLIC_ADDRESS),
+            "lan address on wan": answers("--interface", "wan", f"{n2.address}:8087"),
+        }
+        return {name for name, is_open in paths.items() if is_open}
+
+    def reported() -> set[str]:
+        ports = service_view(cluster, "private", n2)["ports"]
+        return {address for port in ports for address in port["open_on"]}
+
+    lan = {"lan", "lan udp"}
+    everywhere = lan | {"public", "public udp", "lan address on wan"}
+    with public_interface(n2):
+        with cluster.cordoned(*cluster.hosts[1:]):
+            start_service(cluster, "private", "--replicas", "1", *CHECKED, "-p", tcp, "-p", udp)
+            expect("node", set(ready_tasks(cluster, "private")), {n1.name})
+        expect("open paths", open_paths(), lan)
+        expect("reported addresses", reported(), {"127.0.0.1", n2.address})
+        expect("a route", answers("-H", f"Host: {WEB_HOST}", PUBLIC_ADDRESS), True)
+        with entry_node(n2):
+            eventually("the paths of an entry node", open_paths, everywhere)
+            expect("reported addresses", reported(), {"0.0.0.0"})
+        eventually("the paths without the label", open_paths, lan)
+        n1.cli("update", "private", "--constraint", f"node.hostname=={n2.name}")
+        eventually("the paths of the replica's node", open_paths, everywhere)
 
 
 def test_routes(cluster: Cluster) -> None:

@@ -74,7 +74,7 @@ fn restricted_services(reader: Reader<'_>, namespace: &str) -> BTreeMap<String, 
     let services =
         reader.documents.list(Collection::Kubernetes(Resource::Service), Some(namespace));
     let restricted = services.filter_map(|service| {
-        let why = protection::of_annotations(&service.value)?;
+        let why = protection::of_backend(&service.value)?;
         Some((service.name.clone(), format!("Service {}: {why}", service.name)))
     });
     restricted.collect()

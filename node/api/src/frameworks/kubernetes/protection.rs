@@ -67,7 +67,7 @@ impl<'a> Setting<'a> {
     /// Whether it is turned off, or is an allow list of all addresses.
     fn admits_all(&self) -> bool {
         OFF.contains(&self.value.as_str())
-            || (!contains_any(&self.name, "deny black block")
+            || (!contains_any(&self.name, "deny black block internal")
                 && self.values().any(|range| range == "0.0.0.0/0"))
     }
 
@@ -119,7 +119,7 @@ pub fn of_ingress(ingress: &Value, has_stored_class: bool) -> Option<String> {
             "spec.ingressClassName: the class {class:.64} does not exist, and the built-in proxy is public"
         ));
     }
-    of_annotations(ingress).or_else(|| {
+    first_restriction(Setting::annotations(ingress)).or_else(|| {
         let setting = Setting::annotations(ingress).find(Setting::requires_tls)?;
         let plain =
             services::routes(ingress).ok()?.into_iter().find(|rule| rule.route.tls.is_none())?;
@@ -131,9 +131,14 @@ pub fn of_ingress(ingress: &Value, has_stored_class: bool) -> Option<String> {
     })
 }
 
-/// The same for the annotations alone. HAProxy and Kong also read those of the backend Service.
-pub fn of_annotations(object: &Value) -> Option<String> {
-    let setting = Setting::annotations(object).find(Setting::restricts_clients)?;
+/// The same for the Service behind an Ingress, whose annotations HAProxy and Kong also read.
+pub fn of_backend(service: &Value) -> Option<String> {
+    let all = Setting::annotations(service);
+    first_restriction(all.filter(|setting| contains_any(&setting.prefix, "haproxy konghq")))
+}
+
+fn first_restriction<'a>(mut all: impl Iterator<Item = Setting<'a>>) -> Option<String> {
+    let setting = all.find(Setting::restricts_clients)?;
     Some(format!("{}: the built-in proxy cannot enforce this restriction", setting.field()))
 }
 
@@ -160,7 +165,7 @@ fn is_of_stateful_set(pod: &Value) -> bool {
 fn of_balancer(service: &Value) -> Option<String> {
     let restricts = |setting: &Setting<'_>| {
         contains_any(&setting.key.to_lowercase(), "load-balancer loadbalancer azure- cilium")
-            && !setting.name.contains("shared-ip")
+            && !contains_any(&setting.name, "shared-ip use-private disable-private")
             && !setting.admits_all()
             && (contains_any(&setting.name, BALANCER_RESTRICTIONS) || setting.is_private_scheme())
     };
