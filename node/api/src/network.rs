@@ -235,15 +235,15 @@ pub struct ForwardQuery {
 }
 
 /// What to do instead, if this option of Docker's bridge driver restricts the network's traffic.
-pub fn restricting_option(name: &str, value: &str) -> Option<&'static str> {
+pub fn restricting_option(name: &str, value: &str, is_internal: bool) -> Option<&'static str> {
     let is_off = ["false", "f", "0"].contains(&value.to_ascii_lowercase().as_str());
     match name.strip_prefix("com.docker.network.bridge.")? {
         "enable_icc" if is_off => Some("put the services in separate networks"),
-        "enable_ip_masquerade" if is_off => Some("make the network internal"),
-        "host_binding_ipv4" if !["0.0.0.0", "::"].contains(&value) => {
+        "enable_ip_masquerade" if is_off && !is_internal => Some("make the network internal"),
+        "host_binding_ipv4" if !["", "0.0.0.0", "::"].contains(&value) => {
             Some("give each port its address, as in 127.0.0.1:8080:80")
         }
-        "gateway_mode_ipv4" if ["isolated", "routed"].contains(&value) => {
+        "gateway_mode_ipv4" if ["isolated", "routed"].contains(&value) && !is_internal => {
             Some("make the network internal, or give each port its address")
         }
         _ => None,

@@ -57,6 +57,12 @@ impl Redact for TaskSpec {
         self.health.redact();
         self.readiness.redact();
         self.backup_command.iter_mut().for_each(command_line);
+        let hooks =
+            self.hooks.iter_mut().flat_map(|hooks| [&mut hooks.post_start, &mut hooks.pre_stop]);
+        for hook in hooks.flatten() {
+            command(&mut hook.argv);
+            hook.env.values_mut().for_each(hide);
+        }
         self.pod.redact();
         if let Some(sandbox) = &mut self.sandbox {
             sandbox.downloads.iter_mut().for_each(|download| url(&mut download.source));

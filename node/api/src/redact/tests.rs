@@ -1,6 +1,8 @@
 //! Each place that may hold a password loses it, and keeps its name.
 
-use gossip_core::container::{ContainerSpec, ImageSpec, MountSpec, RootSpec, Share, ShareKind};
+use gossip_core::container::{
+    ContainerSpec, Hook, Hooks, ImageSpec, MountSpec, RootSpec, Share, ShareKind,
+};
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobKind, JobSpec, Program, TaskSpec};
 use serde_json::json;
@@ -25,6 +27,9 @@ fn job() -> JobSpec {
     let mut task = TaskSpec::of(Program::Container(Box::new(container)));
     task.env.insert("WORD".to_owned(), "hunter2".to_owned());
     task.backup_command = Some("WORD='a hunter2' dump".to_owned());
+    let (argv, env) = (vec!["save".into(), "hunter2".into()], task.env.clone());
+    let pre_stop = vec![Hook { argv, env, ..Hook::default() }];
+    task.hooks = Some(Box::new(Hooks { post_start: pre_stop.clone(), pre_stop }));
     let tests = vec![
         HealthTest::Shell("redis-cli -a hunter2 ping".to_owned()),
         HealthTest::Port { port: 80, path: Some("/up?key=hunter2".to_owned()) },

@@ -192,22 +192,6 @@ async fn inspect(call: &Call, name: &str) -> Reply {
     ok(network)
 }
 
-/// The first option of a new network that would limit its traffic, and that Starling does not enforce.
-fn restricting_option(body: &Value) -> Option<&String> {
-    let restricts = |(key, value): &(&String, &Value)| {
-        let value = text(value).to_lowercase();
-        let is_off = ["false", "f", "0"].contains(&value.as_str());
-        match key.trim_start_matches("com.docker.network.bridge.") {
-            "enable_icc" => is_off,
-            "enable_ip_masquerade" => is_off && body["Internal"] != true,
-            "host_binding_ipv4" => !["", "0.0.0.0", "::"].contains(&value.as_str()),
-            "gateway_mode_ipv4" => value == "isolated" && body["Internal"] != true,
-            _ => false,
-        }
-    };
-    entries(&body["Options"]).find(restricts).map(|(key, _)| key)
-}
-
 async fn create(call: &Call) -> Reply {
     let body = call.json()?;
     let name = text(&body["Name"]);
@@ -223,12 +207,6 @@ async fn create(call: &Call) -> Reply {
             "every network is part of the cluster's overlay",
         ));
     }
-    if let Some(option) = restricting_option(&body) {
-        return Err(Refusal::unsupported(
-            format!("the option {option}"),
-            "remove it, and use separate networks, --internal, or an address in each -p",
-        ));
-    }
     if BUILT_IN.contains(&network_name(name)) || name.contains('/') {
         return Err(Refusal(
             StatusCode::FORBIDDEN,
@@ -236,7 +214,9 @@ async fn create(call: &Call) -> Reply {
         ));
     }
     for (option, value) in entries(&body["Options"]) {
-        if let Some(next) = starling_api::network::restricting_option(option, text(value)) {
+        if let Some(next) =
+            starling_api::network::restricting_option(option, text(value), body["Internal"] == true)
+        {
             return Err(Refusal::unsupported(option, next));
         }
     }
@@ -308,24 +288,4 @@ async fn prune(call: &Call) -> Reply {
         }
     }
     ok(json!({ "NetworksDeleted": removed }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_options_that_limit_traffic_are_refused() {
-        for (name, limiting, harmless) in [
-            ("enable_icc", "false", "true"),
-            ("enable_ip_masquerade", "0", "1"),
-            ("host_binding_ipv4", "127.0.0.1", "0.0.0.0"),
-        ] {
-            let key = format!("com.docker.network.bridge.{name}");
-            let is_refused = |value: &str| {
-                restricting_option(&json!({ "Options": { key.as_str(): value } })).is_some()
-            };
-            assert_eq!([limiting, harmless].map(is_refused), [true, false], "{name}");
-        }
-    }
 }

@@ -107,8 +107,9 @@ impl Mounts {
         keys: &mut Keys<'_>,
         (site, deployed): (&Site<'_>, Option<&ProjectJob>),
         docker_access: &Value,
+        asks_to_heal: bool,
     ) -> Result<Self, Complaint> {
-        let avoids_originals = avoids_originals(keys, site, deployed);
+        let avoids_originals = avoids_originals(keys, (site, deployed), asks_to_heal);
         let (project, mut all) = (keys.project, Self { avoids_originals, ..Self::default() });
         for mount in &declared(keys)? {
             keys.warn_of_others(
@@ -413,12 +414,16 @@ impl Mounts {
 }
 
 /// Whether the service is meant to fail over, and may give up the paths that it mounts in place.
-fn avoids_originals(keys: &Keys<'_>, site: &Site<'_>, deployed: Option<&ProjectJob>) -> bool {
+fn avoids_originals(
+    keys: &Keys<'_>,
+    (site, deployed): (&Site<'_>, Option<&ProjectJob>),
+    asks_to_heal: bool,
+) -> bool {
     let fails_over = match Spread::of(&keys.fields) {
         Spread::Global => false,
         Spread::Replicas | Spread::Constrained => true,
         Spread::No => {
-            site.copies > 1 || keys.fields.get("on_loss").is_some_and(|policy| policy != "wait")
+            asks_to_heal || keys.fields.get("on_loss").is_some_and(|policy| policy != "wait")
         }
     };
     let in_place = deployed.filter(|job| !job.is_removed && job.spec.live_paths().next().is_some());

@@ -80,8 +80,11 @@ pub(super) fn check_network(keys: &Keys<'_>) -> Result<(), Complaint> {
     if ["null", "none"].iter().any(|driver| keys.left["driver"] == *driver) {
         return Err(keys.fail("driver", "this driver is not supported; use `network_mode: none`"));
     }
+    let is_internal = keys.left["internal"] == true;
     for (name, value) in entries(&keys.left["driver_opts"]) {
-        if let Some(next) = restricting_option(name, value.as_str().unwrap_or_default()) {
+        if let Some(next) =
+            restricting_option(name, value.as_str().unwrap_or_default(), is_internal)
+        {
             return Err(keys.fail("driver_opts", &format!("{name} cannot be enforced; {next}")));
         }
     }

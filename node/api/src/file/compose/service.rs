@@ -130,7 +130,7 @@ pub(super) fn job(
     });
 
     let spread = Spread::of(&keys.fields);
-    let mut mounts = Mounts::of(keys, (site, deployed), &docker_access)?;
+    let mut mounts = Mounts::of(keys, (site, deployed), &docker_access, asks_to_heal)?;
     let is_pinned = mounts.settle(site, rules, spread, tie.max(Tie::of(&keys.fields)));
     let request = JobRequest::from_fields(&keys.fields).map_err(|error| {
         keys.fail(keys.origins.get(&error.field).map_or("", String::as_str), &error.reason)

@@ -149,6 +149,7 @@ fn a_service_that_fails_over_reads_only_shipped_copies() {
         ("deploy: {mode: global},", LocalUse::Live),
         ("x-starling: {on-loss: wait},", LocalUse::Live),
         ("x-starling: {on-loss: replace},", LocalUse::Shipped),
+        ("deploy: {replicas: 1},", LocalUse::Shipped),
         ("deploy: {replicas: 2},", LocalUse::Shipped),
         ("deploy: {placement: {constraints: [node.hostname!=h1]}},", LocalUse::Shipped),
     ] {

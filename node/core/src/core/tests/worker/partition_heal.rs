@@ -50,7 +50,7 @@ fn an_original_that_its_node_lost_is_not_started_for_the_other_to_go() {
 fn a_replacement_that_succeeds_while_its_agent_is_down_has_done_so_whatever_the_dead_one_claims() {
     let mut cluster = Cluster::new(&[1, 2000, 1000]);
     let mut spec = JobSpec { kind: JobKind::Batch, heal: Some(Heal::Original), ..spec(100) };
-    spec.groups[0].count = 1;
+    (spec.groups[0].count, spec.heals) = (1, true);
     cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec) });
     cluster.dead.push(1);
     cluster.run(9000);

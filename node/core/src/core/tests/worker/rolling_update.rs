@@ -241,7 +241,7 @@ fn who_would_have_to_fetch_the_image_takes_the_slot_only_if_nobody_has_it() {
 #[test]
 fn a_copy_that_keeps_files_is_replaced_where_they_are() {
     for (keeps, then) in [(true, 0), (false, 1)] {
-        let mut cluster = Cluster::new(&[1000, 8000]);
+        let mut cluster = Cluster::new(&[1000, 8000, 1]);
         cluster.dead.push(1);
         let mut spec = if keeps { keeping(true) } else { stateless() };
         cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(spec.clone()) });
