@@ -53,6 +53,8 @@ def test_unreachable_node_makes_it_partial(cluster, repository):
     assert report["volumes"] == ["near"]
     assert "distant" in str(report["failures"])
     expect_warning(cluster, shown=True)
+    # Only one of two nodes can create a volume alone.
+    cluster.recover()
     assert (restore_copy(cluster, "near", report["id"]) / "rows").read_text() == "old"
 
 
@@ -62,6 +64,8 @@ def test_written_diverged_copy_makes_it_partial(cluster, repository):
         for host in (n1, n2):
             # It is accepted, but not replicated.
             flags = ["-d", "--name", host.name, "--replicas=1", "-v", "photos:/data", *on(host)]
+            # Otherwise only one side would create the volume.
+            flags.append("--on-loss=replace")
             assert host.cli(*RUN, *flags, BUSYBOX, *daemon(), check=False).returncode in (0, 3)
             wait_until("the task", lambda host=host: host.running_on(host.name), TIMEOUT)
 

@@ -83,11 +83,15 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
         "device": {"devices": ["/dev/null:/dev/sink"]},
         "network": {"network_mode": "host"},
         "address": {"ports": [f"{n3.address}:8010:80"]},
+        "single": {},
     }
     replace = {"x-starling": {"on-loss": "replace"}}
     free = {"plain": {}, "site": {"volumes": ["./site:/site:ro"], **replace}}
     services = {name: service(restart="always", **keys) for name, keys in (pinned | free).items()}
     services["plain"] = server("plain", restart="always", ports=["8011:80"])
+    # These ask for failover, so only what they use can keep them at home.
+    for name in ("plain", "writable", "absolute", "device", "network", "address"):
+        services[name]["deploy"]["replicas"] = 1
     services["once"] = service("echo run >>/data/runs", volumes=["./data:/data"])
     services["once-anywhere"] = service()
     for name in ("doomed", "stuck"):

@@ -51,7 +51,7 @@ class Workload:
         serve = f"echo {PAGE} >/tmp/index.html; exec /bin/httpd -f -p {PORT} -h /tmp"
         publish = f"--publish=published={PORT},target={PORT},mode=ingress"
         self.submit("web", [f"--replicas={REPLICAS['web']}", publish], "sh", "-c", serve)
-        self.submit("batch", [], "sleep", "30d")
+        self.submit("batch", ["--rerun=on-loss"], "sleep", "30d")
         with clients([self.database], self.hosts), self.visitor.running():
             yield
         # Without a quorum, the last host to shut down would wait a minute for the volume.

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -147,18 +148,20 @@ def missing_secret(cluster: Cluster, host: Host) -> Fault:
 
 @contextmanager
 def split_volume(cluster: Cluster, host: Host) -> Fault:
-    """One side of a partition gives each replica a copy, and the other declares one for all."""
-    first, others = cluster.first, [it.name for it in cluster.hosts if it is not host]
-    spread = ["--replicas-max-per-node", "1", "--constraint", f"node.hostname!={host.name}"]
+    """Each side of a partition creates the volume, so one task keeps using a diverged copy."""
+    first = cluster.first
+    writers = {f"writer-{side.name}": side for side in (host, first)}
+    # Without this policy, only the majority would create it.
+    flags = ["--on-loss", "replace", "--ack", "local", "-v", "twice:/data"]
     with partitioned(host):
-        host.cli("volume", "create", "twice", check=False)
-        start_service(cluster, "writers", *spread, "-v", "twice:/data", replicas=2)
-        eventually("the replicas", lambda: sorted(first.running_on("writers")), others)
+        for job, side in writers.items():
+            start_service(cluster, job, *flags, *on(side), through=side)
+            eventually(job, partial(side.running_on, job), [side.name])
     wait_for_members(cluster.hosts)
     yield Expected("volume_split", "critical", "twice", {"namespace": "default"})
-    first.cli("rm", "writers")
-    remove = ["volume", "rm", "twice", "--node", others[0]]
-    eventually("the removal of a copy", lambda: first.cli(*remove, check=False).returncode, 0)
+    first.cli("rm", *writers)
+    remove = ["volume", "rm", "twice"]
+    eventually("the removal of the volume", lambda: first.cli(*remove, check=False).returncode, 0)
 
 
 @contextmanager

@@ -101,6 +101,7 @@ def test_edit_survives_failover_to_a_disk_with_little_space(cluster):
     project = home_project(cluster, "site")
     project.write({"www/index.html": "old"})
     web = service("httpd -h /www", restart="always", ports=["8031:80"], volumes=["./www:/www:ro"])
+    web["deploy"]["replicas"] = 1
     project.define({"web": web})
     project.up()
     project.write({"www/index.html": "new"})

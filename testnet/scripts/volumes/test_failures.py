@@ -106,8 +106,9 @@ def test_new_volume_needs_a_complete_view(cluster: Cluster) -> None:
     n2.boot()
     n2.cli("node", "uncordon", n2.name)
     wait_until("`why` to name the hosts", lambda: "node rm" in n2.cli("why", "db").stdout, TIMEOUT)
-    # A new job is this node's own, and needs nobody else.
-    other = ["-d", "--name", "other", "-v", "notes:/data", BUSYBOX, *daemon(record("notes"))]
+    # A new job is this node's own. With this policy, its volume needs nobody else either.
+    flags = ["-d", "--name", "other", "--on-loss", "replace", "-v", "notes:/data"]
+    other = [*flags, BUSYBOX, *daemon(record("notes"))]
     expect("accepted, not replicated", n2.cli(*RUN, *other, check=False).returncode, 3)
     expect_file(cluster, "notes", {"n2": "n2"})
     expect_file(cluster, "rows", {})

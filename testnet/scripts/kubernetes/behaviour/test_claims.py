@@ -14,6 +14,7 @@ from ..kubectl import (
     eventually,
     manifest,
     mounts,
+    stays,
     template,
     workload,
 )
@@ -46,16 +47,18 @@ def test_pod_keeps_its_copy_after_a_partition(target):
     first.apply(database(claim("data")))
     eventually("the StatefulSet", partial(second.names, "statefulsets"), ["db"])
     with partitioned(target.hosts[0]):
-        for side, kubectl in (("first", first), ("second", second)):
+        for kubectl in (first, second):
             kubectl("scale", "statefulset/db", "--replicas=1")
-            kubectl.ready_pods("db", 1)
-            kubectl.sh("db-0", f"echo {side} >/data/rows")
+        second.ready_pods("db", 1)
+        second.sh("db-0", "echo second >/data/rows")
+        # Only the majority creates the claim's volume.
+        stays("the isolated node's running tasks", target.nodes, [], 7)
     wait_for_members(target.hosts)
 
     def rows():
         return {kubectl.sh("db-0", "cat /data/rows") for kubectl in (first, second)}
 
-    eventually("one pod", lambda: (len(rows()), len(target.tasks())), (1, 1))
+    eventually("one pod", lambda: (rows(), len(target.tasks())), ({"second"}, 1))
     written = first.sh("db-0", "echo healed >>/data/rows; cat /data/rows")
     for _ in range(2):
         first.delete_pod("db-0")

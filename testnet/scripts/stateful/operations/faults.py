@@ -24,7 +24,6 @@ def power_cut(world: World, choose: Choices) -> bool:
 
 @operation(weight=2)
 def partition(world: World, choose: Choices) -> bool:
-    # Both sides may create a volume that neither has heard of; see node/docs/volumes.md.
     only_if(world.healthy)
     world.synchronize()
     return _isolate(world, choose)
