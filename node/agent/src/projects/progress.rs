@@ -135,16 +135,7 @@ fn progress(job: &Workload, condition: Condition) -> Progress {
         .map(|task| &task.view)
         .find(|task| matches!(task.state, TaskState::Pending | TaskState::Lost))
     {
-        Some(task)
-            if task.state == TaskState::Lost
-                && (job.spec.on_loss == OnLoss::Wait
-                    || job.spec.is_declared_once()
-                        && job
-                            .spec
-                            .groups
-                            .iter()
-                            .all(|group| group.volumes().next().is_none())) =>
-        {
+        Some(task) if task.state == TaskState::Lost && job.spec.on_loss == OnLoss::Wait => {
             Progress::Stuck(format!("its node {} is unreachable", task.node_name))
         }
         Some(task) => Progress::Unplaced(task.detail.clone()),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
@@ -45,17 +46,26 @@ pub(crate) fn is_awaited(cluster: &Cluster, spec: &JobSpec) -> bool {
     spec.is_declared_once() && (spec.kind == JobKind::Batch || !volumes.any(is_replicated))
 }
 
-/// The unreachable or hung node that may still run the slot, in its job or in one that it continues.
+/// The unreachable or hung node that may still run the slot: in its job, in one that it continues, or
+/// in an earlier job of the same Compose service.
 pub(crate) fn awaited_node(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
     let state = cluster.state();
-    state.spec_of(&slot.job).filter(|(_, spec)| is_awaited(cluster, spec))?;
-    state.lineage(&slot.job).into_iter().find_map(|job| {
-        let slot = SlotId { job, ..slot.clone() };
-        let mut nodes = state.claims(&slot).map(|(node, _)| *node);
-        nodes.find(|node| {
-            !state.is_out(node) && (cluster.is_lost(node) || cluster.has_failed_disk(node))
+    let (_, spec) = state.spec_of(&slot.job).filter(|(_, spec)| is_awaited(cluster, spec))?;
+    // A task that was replaced once is not awaited later.
+    let may_run = |(node, claim): &(&NodeId, &Claim)| {
+        (cluster.is_lost(node) || cluster.has_failed_disk(node))
+            && !state.is_out(node)
+            && state.epoch_counter(&claim.slot) == claim.epoch.counter
+    };
+    let of_lineage = |job| state.claims(&SlotId { job, ..slot.clone() }).find(may_run);
+    let of_service = || {
+        spec.project_service()?;
+        state.all_claims().filter(may_run).find(|(_, claim)| {
+            state.spec(&claim.generation.spec).is_some_and(|other| other.duplicates_service(spec))
         })
-    })
+    };
+    let found = state.lineage(&slot.job).into_iter().find_map(of_lineage).or_else(of_service);
+    found.map(|(node, _)| *node)
 }
 
 /// Whether only the deciding side starts the schedule's runs. The other policies have one placer or a lease.

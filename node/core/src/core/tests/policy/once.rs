@@ -75,3 +75,20 @@ fn exactly_one_side_of_a_partition_creates_a_volume() {
         assert_eq!(created(0, [2, 3]) + created(2, [0, 1]), 1, "after {wait_ms} ms");
     }
 }
+
+#[test]
+fn a_service_that_is_removed_and_created_again_still_waits() {
+    let mut cluster = Cluster::new(&[1000; 3]);
+    let spec = compose_service(&cluster);
+    lose_task(&mut cluster, spec.clone());
+    cluster.ask(0, Ask::Remove(job()));
+    cluster.ask(0, Ask::Submit { job: JobId::new([6; 16]), spec: Box::new(spec) });
+    cluster.run(20_000);
+    assert_eq!(cluster.places(), []);
+    cluster.mend();
+    cluster.run(20_000);
+    assert_eq!(
+        cluster.tasks.keys().map(|(_, id)| id.slot.job).collect::<Vec<_>>(),
+        [JobId::new([6; 16])]
+    );
+}
