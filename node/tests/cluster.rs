@@ -172,9 +172,9 @@ fn what_is_asked_again_elsewhere_is_not_confirmed_for_disks_that_never_had_it() 
     until("all know it", || hosts.iter().all(|host| host.running("s") == 1));
     let [first, third] = [hosts[0].agent(), hosts[2].agent()];
     kill(third, "STOP");
-    hosts[0].run(&["stop", "s"]).ok();
+    hosts[0].run(&["stop", "-d", "s"]).ok();
     kill(first, "STOP");
-    let told = hosts[1].run(&["stop", "s"]);
+    let told = hosts[1].run(&["stop", "-d", "s"]);
     [first, third].into_iter().for_each(|agent| kill(agent, "CONT"));
     assert_eq!(told.code, 3, "{told:?}");
 }

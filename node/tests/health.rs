@@ -95,7 +95,7 @@ fn a_check_that_says_nothing_is_explained_by_its_exit_code() {
     run(&host, "web", &["--health-retries", "1"], "exit 3");
     until("it is not well", || health(&host, "web") == "unhealthy");
     let told = host.run(&["why", "web"]).ok();
-    assert!(told.contains("exited with 3") && told.contains("\"exit 3\""), "{told}");
+    assert!(told.contains("exited with 3") && told.contains("\"exit\""), "{told}");
 }
 
 #[test]

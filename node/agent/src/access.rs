@@ -2,8 +2,8 @@
 
 use gossip_core::id::NodeId;
 use gossip_core::spec::{DEFAULT_NAMESPACE, JobSpec};
+use starling_api::access::redact::Redact;
 use starling_api::access::{Identity, Role};
-use starling_api::redact::Redact;
 use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};

@@ -1,5 +1,7 @@
 //! Roles, access tokens and operators.
 
+pub mod redact;
+
 use std::fmt;
 
 use gossip_core::id::NodeId;

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use starling_core::view::JobState;
 
+use crate::access::redact::Redact as _;
 use crate::actions::unknown_spec;
 use crate::file::difference::{Difference, between};
 use crate::file::order;
 use crate::file::resources::{Prerequisites, Recreate};
 use crate::forecast::{Forecast, Proposal};
 use crate::job::JobRequest;
-use crate::redact::Redact as _;
 use crate::types::{Accepted, Complaint, JobDetail};
 
 /// What becomes of a job.

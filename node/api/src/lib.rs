@@ -16,7 +16,6 @@ pub mod member_types;
 pub mod network;
 pub mod objects;
 pub mod query;
-pub mod redact;
 pub mod remote;
 pub mod session;
 pub mod submit;

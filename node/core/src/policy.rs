@@ -17,7 +17,6 @@ pub(crate) mod priority;
 pub mod promise;
 pub(crate) mod quota;
 pub(crate) mod replacement;
-pub mod rollback;
 pub mod rollout;
 pub(crate) mod sizing;
 pub(crate) mod standby;

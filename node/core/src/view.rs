@@ -496,9 +496,7 @@ impl View<'_> {
         view.detail = detail;
         if self.cluster.is_claim_lost(&node, claim) {
             view.state = TaskState::Lost;
-            let waits = if placer::waits_for_lost(self.cluster, &slot.job)
-                || crate::policy::once::is_awaited(self.cluster, spec)
-            {
+            let waits = if placer::waits_for_lost(self.cluster, &slot.job) {
                 "; waiting for it to return"
             } else {
                 ""
@@ -506,7 +504,8 @@ impl View<'_> {
             let other = || match volumes::required_home(self.cluster, slot) {
                 Some(home) if home == node => volumes::wait_reason(self.cluster, slot, &home),
                 _ if !self.cluster.is_lost(&node) => "its volume has failed over".to_owned(),
-                _ => format!("{} is unreachable{waits}", view.node_name),
+                _ => crate::policy::once::wait_reason(self.cluster, &slot.job)
+                    .unwrap_or_else(|| format!("{} is unreachable{waits}", view.node_name)),
             };
             view.detail = host_paths::wait_reason(self.cluster, slot).unwrap_or_else(other);
             view.health = None;

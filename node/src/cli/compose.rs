@@ -5,6 +5,7 @@ mod down;
 mod edits;
 mod images;
 mod import;
+mod import_hooks;
 mod lifecycle;
 mod listing;
 mod local;

@@ -484,9 +484,17 @@ impl fmt::Display for Step {
             Self::FilterCalls(_) => f.write_str("filter system calls"),
             Self::Exact(step) => step.fmt(f),
             Self::Hold => f.write_str("wait for the order to start"),
-            Self::Execute(program) => write!(f, "execute {program}"),
+            Self::Execute(program) => write!(f, "execute {}", without_arguments(program)),
         }
     }
+}
+
+/// A command line or an option that was given as the program may contain a password.
+fn without_arguments(program: &str) -> String {
+    let first = program.split([' ', '\t', '\n', '=']).next().unwrap_or_default();
+    let is_short_option = first.starts_with('-') && !first.starts_with("--");
+    let shown = if is_short_option { &first[..first.floor_char_boundary(2)] } else { first };
+    if shown == program { shown.to_owned() } else { format!("{shown}…") }
 }
 
 impl Clocks {

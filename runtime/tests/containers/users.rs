@@ -185,6 +185,9 @@ async fn a_program_that_cannot_run_is_told_apart() {
     let image = Image::of(&stage);
     for (at, (program, wanted)) in [
         ("/bin/none", "cannot execute /bin/none: No such file or directory"),
+        ("redis --requirepass hunter2", "cannot execute redis…: No such file or directory"),
+        ("--requirepass=hunter2", "cannot execute --requirepass…: No such file or directory"),
+        ("-phunter2", "cannot execute -p…: No such file or directory"),
         ("/etc/passwd", "cannot execute /etc/passwd: Permission denied"),
     ]
     .into_iter()

@@ -53,8 +53,6 @@ def test_unreachable_node_makes_it_partial(cluster, repository):
     assert report["volumes"] == ["near"]
     assert "distant" in str(report["failures"])
     expect_warning(cluster, shown=True)
-    # Only one of two nodes can create a volume alone.
-    cluster.recover()
     assert (restore_copy(cluster, "near", report["id"]) / "rows").read_text() == "old"
 
 

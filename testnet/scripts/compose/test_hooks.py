@@ -48,6 +48,26 @@ def test_hooks_run_once_around_each_start_and_stop(cluster: Cluster) -> None:
     expect("after down", log(), [*cycle, *cycle, "stop", "signal"])
 
 
+def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
+    project = new_project(cluster, "mixed")
+    project.write({"data/log": ""})
+    hooks = {key: [hook(f"echo {key} >>/data/log")] for key in ("post_start", "pre_stop")}
+    project.define({"world": service(restart="always", volumes=["./data:/data"], **hooks)})
+    project.up()
+    project.through("docker", "restart")
+    cycle = ["post_start", "pre_stop"]
+
+    def log() -> list[str]:
+        return (project.files / "data/log").read_text().split()
+
+    eventually("after Docker Compose's restart", log, [*cycle, "post_start"])
+    project.through("docker", "down")
+    project.through("docker", "up", "-d")
+    expect("a stop without the hook", project.error("compose", "stop")["code"], "other_client")
+    project.through("docker", "down")
+    expect("in the end", log(), cycle * 3)
+
+
 def test_the_log_driver_none_keeps_no_output(cluster: Cluster) -> None:
     project = new_project(cluster, "unlogged")
     quiet = service("echo hidden-$((6 * 7))", logging={"driver": "none"})

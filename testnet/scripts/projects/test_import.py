@@ -41,10 +41,11 @@ def test_docker_keeps_the_project_until_an_import_succeeds(cluster):
 
         # The next import must copy the data again.
         under_docker(f"echo after | tee -a {' '.join(FILES)}")
-        project.define({"db": db}, volumes={"named": None})
+        saving = {"pre_stop": [{"command": ["touch", "/named/saved"]}]}
+        project.define({"db": db | saving}, volumes={"named": None})
         hostname = under_docker("hostname").strip()
         project.compose("import", "--copies=2")
-        assert project.sh("db", "hostname") == hostname
+        assert project.sh("db", "test -e /named/saved; hostname") == hostname
         assert containers(docker) == {"db": "exited unless-stopped"}
         assert contents(project, "db", FILES) == dict.fromkeys(FILES, "before after")
         assert project.sh("db", f"stat -c %U {' '.join(FILES)}").split() == ["app"] * len(FILES)

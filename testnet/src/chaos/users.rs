@@ -124,7 +124,7 @@ impl<'a> Users<'a> {
         let run = Program::process(vec!["true".to_owned(), "x".repeat(BALLAST_BYTES)], None);
         let spec = JobSpec::of_task(name.clone(), JobKind::Batch, 1, TaskSpec::of(run));
         post(self.any_host(), "/v1/jobs", &json!({"key": name, "spec": spec}));
-        let path = format!("/v1/jobs/{name}");
+        let path = format!("/v1/jobs/{name}?wait_s=0");
         let removed = rig::api(self.any_host()).and_then(|mut api| api.ask("DELETE", &path, ""));
         self.removed.extend(removed.is_ok().then_some(name));
     }
@@ -140,7 +140,7 @@ impl<'a> Users<'a> {
             let change = json!({"spec": job["spec"], "over": job["generation"]});
             post(host, &format!("{path}/update"), &change)
         });
-        let stop = |host| post(host, &format!("{path}/stop"), &json!({}));
+        let stop = |host| post(host, &format!("{path}/stop?wait=false"), &json!({}));
         let is_stopped = stop(self.any_host()) || self.rig.hosts().iter().any(stop);
         let role = Role::Passing { is_scaled, is_stopped };
         let JobSpec { name, on_loss, .. } = spec;

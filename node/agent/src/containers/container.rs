@@ -7,12 +7,12 @@ use gossip_core::id::JobId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec, Streams, TaskSpec};
 use serde_json::{Value, json};
+use starling_api::access::redact::Redact;
 use starling_api::file::project::{Home, compose_labels, is_scaled_away};
 use starling_api::frameworks::definitions::show_in_container;
 use starling_api::frameworks::docker::{Record, replica_id, user_labels};
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::inventory::{Instance, TaskState, Workload};
-use starling_api::redact::Redact;
 
 use super::conflict;
 use crate::access::Principal;

@@ -228,10 +228,11 @@ impl Containers {
                 Launched::Pending if Instant::now() < deadline => {}
                 Launched::Pending => {
                     let why = self.jobs.explain_job(principal, job.to_string()).await?;
-                    let reasons: Vec<_> = why
-                        .opinions
-                        .iter()
-                        .map(|node| format!("{}: {}", node.name, node.reason))
+                    let waits = why.tasks.iter().map(|task| task.detail.clone());
+                    let refusals = why.opinions.iter().filter(|node| !node.would_bid);
+                    let reasons: Vec<_> = waits
+                        .filter(|reason| !reason.is_empty())
+                        .chain(refusals.map(|node| format!("{}: {}", node.name, node.reason)))
                         .collect();
                     break error(
                         ErrorKind::Unavailable,

@@ -1,7 +1,7 @@
 //! Refuses a job that no node could run.
 
 use gossip_core::spec::JobSpec;
-use starling_api::redact::{REDACTED, placeholder_in};
+use starling_api::access::redact::{REDACTED, placeholder_in};
 use starling_api::types::Complaint;
 
 use crate::error::{ErrorKind, ServiceError};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use starling_api::access::Role;
+use starling_api::access::redact::Redact as _;
 use starling_api::frameworks::document::{Collection, Document, Name};
 use starling_api::frameworks::kubernetes::status::Snapshot;
 use starling_api::frameworks::kubernetes::{Resource, applied, meta};
-use starling_api::redact::Redact as _;
 use starling_api::volumes::VolumesQuery;
 
 use super::{Kubernetes, Target};

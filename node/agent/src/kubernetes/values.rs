@@ -10,6 +10,7 @@ use gossip_core::codec;
 use gossip_core::object::{Blob, Kind, ObjectName};
 use serde_json::Value;
 use starling_api::access::Role;
+use starling_api::access::redact::Redact;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::notes::Notes;
@@ -18,7 +19,6 @@ use starling_api::frameworks::kubernetes::{
     Resource, is_value_name, meta, secrets, uid_of, value_name, values_of,
 };
 use starling_api::objects::VALUE_BYTES_MAX;
-use starling_api::redact::Redact;
 
 use super::Kubernetes;
 use crate::access::Principal;

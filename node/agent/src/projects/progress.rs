@@ -200,6 +200,11 @@ pub(super) async fn wait(
                 Some(format!("no node took it; {why}"))
             }
             Progress::Unplaced(_) if moved.elapsed() < LOOK_EVERY => None,
+            Progress::Unplaced(why)
+                if agent.store.look(move |core, _| core.awaits_node(&id)).await? =>
+            {
+                Some(why)
+            }
             Progress::Unplaced(_) => refusals(jobs, principal, &job).await?,
         };
         match obstacle {

@@ -65,7 +65,7 @@ impl VolumeManager {
         principal: &Principal,
         request: CreateVolume,
     ) -> Result<VolumeReport, ServiceError> {
-        let name = self.unused_name(principal, &request.name).await?;
+        let name = self.new_name(principal, &request.name).await?;
         let replication = request
             .replication
             .map_or(Ok(None), |wanted| wanted.over(None))
@@ -286,7 +286,7 @@ impl VolumeManager {
             }
             existing => {
                 if !query.replace || existing.is_none_or(|volume| volume.anonymous) {
-                    self.unused_name(principal, text).await?;
+                    self.new_name(principal, text).await?;
                 }
                 let node = query.node.unwrap_or(self.agent.facts.node.to_string());
                 holder::import(self, self.holder_named(&node).await?, name.clone(), archive)

@@ -58,15 +58,21 @@ impl VolumeManager {
         if name.1.len() > volumes::NAME_BYTES_MAX {
             return Err(ServiceError::invalid(volumes::invalid_name()));
         }
-        let Some(volume) = self.find_volume(&name).await? else {
-            return crate::peer::majority::confirm_new_volume(&self.agent, &name)
-                .await
-                .map(|()| name);
-        };
+        let Some(volume) = self.find_volume(&name).await? else { return Ok(name) };
         let complaint =
             Complaint::new("name_taken", format!("volume {} exists", volume.reference()))
                 .hint("choose another name, or overwrite its data with `volume import --replace`");
         Err(ServiceError::conflict(complaint))
+    }
+
+    /// An unused name that no other side of a partition can take. A restore does without that check.
+    pub(super) async fn new_name(
+        &self,
+        principal: &Principal,
+        text: &str,
+    ) -> Result<Name, ServiceError> {
+        let name = self.unused_name(principal, text).await?;
+        crate::peer::majority::confirm_new_volume(&self.agent, &name).await.map(|()| name)
     }
 
     pub(crate) async fn node_named(&self, text: &str) -> Result<(NodeId, u32), ServiceError> {

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::redact::Redact as _;
+use crate::access::redact::Redact as _;
 
 /// Fields that job files call otherwise.
 const CALLED: [(&str, &str); 3] =

@@ -22,8 +22,9 @@ use super::Core;
 use crate::cluster::verdicts::Judged;
 use crate::effect::Reply;
 use crate::jobs::cron;
+use crate::policy::rollout::rollback;
 use crate::policy::volumes::host_paths;
-use crate::policy::{admission, job_status, quota, rollback};
+use crate::policy::{admission, job_status, quota};
 use crate::problems::Condition;
 use crate::view::{
     Ended, Freshness, JobOutline, JobView, NodeView, Opinion, Presence, Question, TaskView,
@@ -162,6 +163,11 @@ impl Core {
     /// behind a cut, most of the others and most of these need not have one in common.
     pub fn relying_on(&self, node: &NodeId) -> Vec<String> {
         self.leases.relying_on(&self.cluster, node)
+    }
+
+    /// Whether the job is not placed, because an unreachable node may still run its work.
+    pub fn awaits_node(&self, job: &JobId) -> bool {
+        crate::policy::once::awaited_node(&self.cluster, job).is_some()
     }
 
     /// This node and all other members.

@@ -114,7 +114,7 @@ pub(crate) fn due_times<'a>(
 fn is_stranded(cluster: &Cluster, run: &JobId) -> bool {
     cluster.state().spec_of(run).is_some_and(|(_, spec)| {
         !spec.groups.iter().any(GroupSpec::keeps_files)
-            && spec.slots(run).take(1).any(|slot| once::awaited_node(cluster, &slot).is_some())
+            && once::awaited_node(cluster, run).is_some()
     })
 }
 

@@ -39,33 +39,41 @@ pub(crate) fn lacks_side(cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// Whether the job's task is not replaced while it may still run. A service follows a replicated volume.
-pub(crate) fn is_awaited(cluster: &Cluster, spec: &JobSpec) -> bool {
-    let is_replicated = |(name, _)| cluster.state().mirror_named(&spec.namespace, name).is_some();
+fn has_replicated_volume(cluster: &Cluster, spec: &JobSpec) -> bool {
     let mut volumes = spec.groups.iter().flat_map(|group| group.volumes());
-    spec.is_declared_once() && (spec.kind == JobKind::Batch || !volumes.any(is_replicated))
+    volumes.any(|(name, _)| cluster.state().mirror_named(&spec.namespace, name).is_some())
 }
 
-/// The unreachable or hung node that may still run the slot: in its job, in one that it continues, or
-/// in an earlier job of the same Compose service.
-pub(crate) fn awaited_node(cluster: &Cluster, slot: &SlotId) -> Option<NodeId> {
+/// Whether the job's task is not replaced while it may still run. A service follows a replicated volume.
+pub(crate) fn is_awaited(cluster: &Cluster, spec: &JobSpec) -> bool {
+    spec.is_declared_once()
+        && (spec.kind == JobKind::Batch || !has_replicated_volume(cluster, spec))
+}
+
+/// The unreachable or hung node that may still run this work: in this job, in an earlier one of its
+/// name, or in another client's job for its Compose service.
+pub(crate) fn awaited_node(cluster: &Cluster, job: &JobId) -> Option<NodeId> {
     let state = cluster.state();
-    let (_, spec) = state.spec_of(&slot.job).filter(|(_, spec)| is_awaited(cluster, spec))?;
-    // A task that was replaced once is not awaited later.
-    let may_run = |(node, claim): &(&NodeId, &Claim)| {
-        (cluster.is_lost(node) || cluster.has_failed_disk(node))
-            && !state.is_out(node)
+    let (_, spec) = state.spec_of(job).filter(|(_, spec)| !spec.asks_for_replacement())?;
+    let may_run = |claim: &Claim| {
+        let Some(other) = state.spec(&claim.generation.spec) else { return false };
+        let is_same = (&other.namespace, &other.name) == (&spec.namespace, &spec.name);
+        let waits = || other.on_loss == OnLoss::Wait && !has_replicated_volume(cluster, other);
+        (is_same || other.duplicates_service(spec))
+            && (is_awaited(cluster, spec) || is_awaited(cluster, other) || waits())
+            // A task that was replaced once is not awaited later.
             && state.epoch_counter(&claim.slot) == claim.epoch.counter
     };
-    let of_lineage = |job| state.claims(&SlotId { job, ..slot.clone() }).find(may_run);
-    let of_service = || {
-        spec.project_service()?;
-        state.all_claims().filter(may_run).find(|(_, claim)| {
-            state.spec(&claim.generation.spec).is_some_and(|other| other.duplicates_service(spec))
-        })
-    };
-    let found = state.lineage(&slot.job).into_iter().find_map(of_lineage).or_else(of_service);
-    found.map(|(node, _)| *node)
+    let is_away = |node: &NodeId| cluster.is_lost(node) || cluster.has_failed_disk(node);
+    cluster.others().filter(is_away).find(|node| state.held_by(node).any(may_run))
+}
+
+/// Why the job waits for such a node, and how to end the wait.
+pub(crate) fn wait_reason(cluster: &Cluster, job: &JobId) -> Option<String> {
+    let node = cluster.node_name(&awaited_node(cluster, job)?);
+    Some(format!(
+        "{node} is unreachable and may still run it; waiting for it to return, or for `starling node rm {node}`"
+    ))
 }
 
 /// Whether only the deciding side starts the schedule's runs. The other policies have one placer or a lease.

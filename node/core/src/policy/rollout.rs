@@ -16,6 +16,8 @@
 //! Must never: give a copy that is ready its turn while as many others as the spec allows are
 //! between two generations.
 
+pub(crate) mod rollback;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::fact::TaskEnd;

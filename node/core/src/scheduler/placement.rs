@@ -197,6 +197,11 @@ impl Scheduler {
             return Vec::new();
         }
         let Some(roll) = replacement::roll(cx.cluster, job) else { return Vec::new() };
+        if once::awaited_node(cx.cluster, job).is_some() {
+            // The task may be another job's, whose end does not concern this one.
+            out.look_again(*job, now.moment + feasibility::LOOK_EVERY);
+            return Vec::new();
+        }
         let stops_first = job_status::stops_first(cx.cluster, job);
         if let Some(drive) = self.drives.get_mut(job) {
             if drive.goes_on_with(roll.newest()) && !stops_first {
@@ -239,7 +244,6 @@ impl Scheduler {
         let mut lacks_capacity = false;
         let is_open = |slot: &SlotId| {
             pending.is_none_or(|pending| !pending.contains_key(slot))
-                && once::awaited_node(cx.cluster, slot).is_none()
                 && (!cx.allocations.is_claimed(cx.cluster, slot, only, counts)
                     || (starts_first
                         && !roll.goes_first(slot)

@@ -28,8 +28,8 @@ impl View<'_> {
         {
             return Some(doubt);
         }
-        if let Some(node) = once::awaited_node(self.cluster, slot) {
-            return Some(format!("may still be running on {}", self.cluster.node_name(&node)));
+        if let Some(reason) = once::wait_reason(self.cluster, &slot.job) {
+            return Some(reason);
         }
         if let Some((_, spec)) = self.cluster.state().spec_of(&slot.job)
             && let Some(why) = once::lacks_side(self.cluster)

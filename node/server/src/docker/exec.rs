@@ -29,6 +29,8 @@ struct Exec {
     state: watch::Sender<State>,
     /// The exit code for a program that does not exist.
     missing_code: i32,
+    /// Docker Compose asks for a hook that the agent runs itself.
+    is_hook: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -70,6 +72,10 @@ pub(super) fn create(call: &Call, it: &Container) -> Reply {
             it.id
         )));
     }
+    let hooks = it.main_task().into_iter().flat_map(|task| [task.post_start(), task.pre_stop()]);
+    let is_hook = call.is_from_compose()
+        && config["AttachStdin"] != true
+        && hooks.flatten().any(|hook| hook.argv == words(&config["Cmd"]));
     let (id, mut all) = (
         id_of(&rand::random::<u128>().to_string()),
         call.engine.execs.0.lock().unwrap_or_else(PoisonError::into_inner),
@@ -88,6 +94,7 @@ pub(super) fn create(call: &Call, it: &Container) -> Reply {
         state: watch::Sender::new(State::Created),
         // Docker changed it in the release of this API version.
         missing_code: if call.version < 43 { 126 } else { 127 },
+        is_hook,
     }));
     created(json!({ "Id": id }))
 }
@@ -100,6 +107,13 @@ pub(super) async fn start(call: &Call, id: &str, upgrade: Option<OnUpgrade>) -> 
     });
     if !is_first {
         return Err(Refusal::conflict(format!("exec {id} has already been started")));
+    }
+    if exec.is_hook {
+        exec.state.send_replace(State::Exited(0));
+        return Ok(match how["Detach"] == true {
+            true => StatusCode::OK.into_response(),
+            false => attach::hijack(call, upgrade, how["Tty"] == true, session::leave),
+        });
     }
     let (config, given) = (&exec.config, |name: &str| {
         Some(text(&exec.config[name]).to_owned()).filter(|it| !it.is_empty())

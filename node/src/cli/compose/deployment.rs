@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::spec::DEFAULT_NAMESPACE;
+use gossip_core::spec::{CONTAINER_LABEL, DEFAULT_NAMESPACE};
 use starling_agent::host::checkout;
 use starling_agent::host::launch::request::check_flags;
 use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{Project, Site, Stack};
 use starling_api::file::project::{
-    ActionReport, ActionRequest, Home, ProjectJob, ProjectTask, ProjectView,
+    Action, ActionReport, ActionRequest, Home, ProjectJob, ProjectTask, ProjectView,
 };
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Status};
@@ -201,6 +201,28 @@ impl Deployment {
         })
     }
 
+    /// Docker Compose runs hooks itself, so its containers have none that the agent could run.
+    fn check_hooks(&self, request: &ActionRequest) -> Result<(), Complaint> {
+        let skips_hook = |job: &&ProjectJob| {
+            let keys: &[&str] = match (request.action, job.view.running > 0) {
+                (Action::Stop | Action::Down, true) => &["pre_stop"],
+                (Action::Restart, true) => &["pre_stop", "post_start"],
+                (Action::Start | Action::Restart, false) => &["post_start"],
+                _ => &[],
+            };
+            let mut services = self.project.iter().flat_map(Project::services);
+            job.spec.labels.contains_key(CONTAINER_LABEL)
+                && request.services.as_ref().is_none_or(|named| named.contains(&job.service))
+                && services.any(|(name, service)| {
+                    *name == job.service && keys.iter().any(|key| service.get(key).is_some())
+                })
+        };
+        let Some(job) = self.view.jobs.iter().find(skips_hook) else { return Ok(()) };
+        Err(Complaint::new("other_client", format!("cannot run the hooks of {}", job.service))
+            .because("Docker Compose created its container")
+            .hint("run this command with `docker compose`"))
+    }
+
     /// `done` is the word for each container that changed.
     pub(super) async fn act(
         &self,
@@ -209,6 +231,7 @@ impl Deployment {
         client: &Client,
         out: Output,
     ) -> Result<(), Failed> {
+        self.check_hooks(&request)?;
         request.dependencies = self.project.as_ref().map(Project::dependencies).unwrap_or_default();
         let answer = Client::new(client.door().clone())
             .post(&format!("{}/actions", self.route), &request, Patience::Unlimited)

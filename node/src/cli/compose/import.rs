@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use clap::Args;
-use gossip_core::container::{ApiAccess, MountOptions, MountSpec, Pull};
+use gossip_core::container::{ApiAccess, Hooks, MountOptions, MountSpec, Pull};
 use gossip_core::spec::{ONE_OFF_LABEL, PROJECT_LABEL, Program, SERVICE_LABEL};
 use hyper::Method;
 use serde_json::{Value, json};
 use starling_agent::host::dockerd::{Dockerd, import_markers};
-use starling_api::file::compose::Stack;
+use starling_api::file::compose::{Stack, StackJob};
 use starling_api::file::project::{DIRECTORY_LABEL, is_generated};
 use starling_api::file::storage::{volume_name, volume_part};
 use starling_api::frameworks::docker::text;
@@ -22,6 +22,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::deployment::{Deployment, Renew, Translated};
 use super::down::{DownArgs, down};
+use super::import_hooks;
 use super::up::{self, UpArgs};
 use crate::cli::errors::Failed;
 use crate::cli::image::transfer;
@@ -56,6 +57,8 @@ struct Source {
     volumes: BTreeSet<String>,
     /// Docker's id for the name of each image.
     images: BTreeMap<String, String>,
+    /// The hooks of each service.
+    hooks: BTreeMap<String, Box<Hooks>>,
     /// An earlier import has stopped its containers.
     was_interrupted: bool,
 }
@@ -228,11 +231,15 @@ impl Source {
                 "run this in that directory",
             ));
         }
+        let hooks = |job: &StackJob| {
+            Some((job.service.clone(), job.spec.groups.first()?.tasks.first()?.hooks.clone()?))
+        };
         Ok(Self {
             docker,
             containers,
             volumes: BTreeSet::new(),
             images: BTreeMap::new(),
+            hooks: stack.jobs.iter().filter_map(hooks).collect(),
             was_interrupted: false,
         })
     }
@@ -504,6 +511,11 @@ impl Source {
     async fn stop(&self, out: Output) -> Result<(), Failed> {
         for container in self.containers.iter().rev() {
             out.note(&format!("{}: stopping in Docker", label(container, SERVICE_LABEL)));
+            if let Some(hooks) = self.hooks.get(label(container, SERVICE_LABEL))
+                && container["State"]["Status"] == "running"
+            {
+                import_hooks::run(&self.docker, text(&container["Id"]), &hooks.pre_stop).await?;
+            }
             self.replace_always(container, "unless-stopped").await?;
             self.post(container, "stop", Value::Null).await?;
         }
@@ -519,6 +531,11 @@ impl Source {
         for container in self.running() {
             // An interrupted stop may still be under way.
             result = result.and(self.post(container, "restart", Value::Null).await);
+            if let Some(hooks) = self.hooks.get(label(container, SERVICE_LABEL)) {
+                let id = text(&container["Id"]);
+                let ran = import_hooks::run(&self.docker, id, &hooks.post_start).await;
+                result = result.and(ran.map_err(Failed::from));
+            }
         }
         result
     }

@@ -76,18 +76,25 @@ impl JobSpec {
         !self.global && !self.abandons_volumes && group.writes_volumes()
     }
 
-    /// Whether it is a single batch task, or a Compose service with no replicas or placement, and
-    /// nobody asked that it be replaced. Kubernetes has its own rules for retries.
+    /// Whether it has several tasks, or an option that reruns a lost one. Kubernetes has its own rules.
+    pub fn asks_for_replacement(&self) -> bool {
+        !matches!(self.groups.as_slice(), [group] if group.count == 1)
+            || self.heals
+            || self.abandons_volumes
+            || self.global
+            || self.reruns.is_some_and(|most| most > 0)
+            || self.pod().is_some()
+    }
+
+    /// Whether it is a single batch task, or a Compose service that is meant for its home node.
     pub fn is_declared_once(&self) -> bool {
-        let [group] = self.groups.as_slice() else { return false };
-        let is_single = match self.kind {
-            JobKind::Batch => self.reruns.is_none() && self.pod().is_none(),
-            JobKind::Service => group.prefers.is_some() && self.project_service().is_some(),
-        };
-        is_single
-            && group.count == 1
-            && self.on_loss == OnLoss::Replace
-            && !(self.heals || self.abandons_volumes || self.global || self.wants_failover())
+        let is_at_home =
+            |group: &super::GroupSpec| group.prefers.or_else(|| group.pinned_node()).is_some();
+        self.on_loss == OnLoss::Replace
+            && !self.asks_for_replacement()
+            && !self.wants_failover()
+            && (self.kind == JobKind::Batch
+                || (self.project_service().is_some() && self.groups.iter().all(is_at_home)))
     }
 
     /// Whether it has anonymous volumes that no node records: those of an array or a global service.

@@ -213,7 +213,7 @@ impl VolumeManager {
             }
             self.update_volume(principal, text, request).await?;
         } else if let Some(wanted) = request.over(None).map_err(ServiceError::invalid)? {
-            self.replicate(&self.unused_name(principal, text).await?, wanted, (None, home), None)
+            self.replicate(&self.new_name(principal, text).await?, wanted, (None, home), None)
                 .await?;
             self.changed(principal, "create_volume", &name);
         }

@@ -2,8 +2,8 @@
 //!
 //! A group with a source node is pinned, like one with a constraint. A group has none if its replicas
 //! already had data on several nodes, or if an older agent stored it. Each replica then stays where it
-//! last ran, until the user gives up that node's files. So does a replica that has mounted a project's
-//! files in place, because their shipped copies lack later edits.
+//! last ran, until the user gives up that node's files. A replica that has mounted a project's
+//! files in place stays even then, because their shipped copies lack later edits.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,6 @@ pub(crate) fn unpinned_home(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) ->
     if let Some((node, _)) = spec.live_paths().next()
         && !spec.global
         && last_node(cluster, slot) == Some(node)
-        && !is_abandoned(cluster, &node)
     {
         return Some(node);
     }
@@ -91,7 +90,12 @@ pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId) -> Option<String> {
     let (home, (_, spec)) = (home(cluster, slot)?, cluster.state().spec_of(&slot.job)?);
     let (name, group) = (cluster.node_name(&home), spec.group(&slot.group)?);
     let path = group.host_paths().next().or_else(|| Some(spec.live_paths().next()?.1))?;
-    let next = "to run elsewhere, copy the path there and select that node with a constraint";
+    let next = match spec.live_paths().next() {
+        Some(_) => {
+            "to run elsewhere, copy the project there and run `starling compose up --move-home`"
+        }
+        None => "to run elsewhere, copy the path there and select that node with a constraint",
+    };
     let state = if cluster.state().is_out(&home) {
         format!("was removed; `starling node replace {name}` restores a backup")
     } else if cluster.is_lost(&home) {

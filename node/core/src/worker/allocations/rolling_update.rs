@@ -25,8 +25,9 @@ use crate::effect::{Effect, Now};
 use crate::event::What;
 use crate::jobs::requests;
 use crate::outbox::Outbox;
+use crate::policy::rollout::rollback;
 use crate::policy::rollout::{Roll, does_the_same};
-use crate::policy::{feasibility, replacement, rollback, volumes};
+use crate::policy::{feasibility, replacement, volumes};
 use crate::worker::allocation::{Ahead, Allocation, Cause, Phase};
 use crate::worker::ledger::AllocationId;
 

@@ -124,7 +124,7 @@ fn the_time_zone_ties_nothing() {
 
 #[test]
 fn a_replica_that_reads_files_in_place_never_moves_to_their_older_copies() {
-    for is_drained in [false, true] {
+    for (is_drained, gives_up) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut cluster = Cluster::new(&[8000, 1000, 4000]);
         cluster.tells_adverts = true;
         cluster.run(2000);
@@ -139,11 +139,15 @@ fn a_replica_that_reads_files_in_place_never_moves_to_their_older_copies() {
         cluster.run(5000);
         assert_eq!(cluster.places(), [(1, 1)]);
         if is_drained {
-            cluster.ask(1, drain(20_000, false));
+            cluster.ask(1, drain(20_000, gives_up));
         } else {
             cluster.dead.push(1);
+            cluster.run(10_000);
+            if gives_up {
+                cluster.ask(0, Ask::RemoveNode { node, grants: Grants::Keep });
+            }
         }
-        cluster.run(100_000);
-        assert!(cluster.places().iter().all(|(node, _)| *node == 1), "{is_drained}");
+        cluster.run(60_000);
+        assert!(cluster.places().iter().all(|(node, _)| *node == 1), "{is_drained} {gives_up}");
     }
 }

@@ -1,6 +1,6 @@
 //! Work that was declared once runs once.
 
-use gossip_core::spec::{FAILOVER_LABEL, PROJECT_LABEL, SERVICE_LABEL};
+use gossip_core::spec::{FAILOVER_LABEL, OnLoss, PROJECT_LABEL, SERVICE_LABEL};
 
 use crate::core::tests::*;
 
@@ -77,18 +77,29 @@ fn exactly_one_side_of_a_partition_creates_a_volume() {
 }
 
 #[test]
-fn a_service_that_is_removed_and_created_again_still_waits() {
-    let mut cluster = Cluster::new(&[1000; 3]);
-    let spec = compose_service(&cluster);
-    lose_task(&mut cluster, spec.clone());
-    cluster.ask(0, Ask::Remove(job()));
-    cluster.ask(0, Ask::Submit { job: JobId::new([6; 16]), spec: Box::new(spec) });
-    cluster.run(20_000);
-    assert_eq!(cluster.places(), []);
-    cluster.mend();
-    cluster.run(20_000);
-    assert_eq!(
-        cluster.tasks.keys().map(|(_, id)| id.slot.job).collect::<Vec<_>>(),
-        [JobId::new([6; 16])]
-    );
+fn work_that_is_removed_and_created_again_still_waits() {
+    let service = compose_service(&Cluster::new(&[1000; 3]));
+    let mut with_copies = service.clone();
+    with_copies.labels.insert(FAILOVER_LABEL.into(), "true".into());
+    let container = JobSpec { on_loss: OnLoss::Wait, reruns: Some(0), heal: None, ..batch() };
+    for (case, old, new) in [
+        ("Compose", service.clone(), service.clone()),
+        ("--copies", service, with_copies),
+        ("batch", batch(), batch()),
+        ("Docker", container.clone(), container),
+    ] {
+        let (mut cluster, second) = (Cluster::new(&[1, 1000, 500]), JobId::new([6; 16]));
+        lose_task(&mut cluster, old);
+        cluster.ask(0, Ask::Remove(job()));
+        cluster.ask(0, Ask::Submit { job: second, spec: Box::new(new) });
+        cluster.run(20_000);
+        assert_eq!(cluster.places(), [], "{case}");
+        cluster.mend();
+        cluster.run(20_000);
+        assert_eq!(
+            Vec::from_iter(cluster.tasks.keys().map(|(_, id)| id.slot.job)),
+            [second],
+            "{case}"
+        );
+    }
 }

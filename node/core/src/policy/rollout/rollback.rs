@@ -11,7 +11,7 @@ use gossip_core::id::JobId;
 use gossip_core::slot::Generation;
 use gossip_core::spec::{JobSpec, UpdateSpec};
 
-use super::rollout::does_the_same;
+use super::does_the_same;
 use crate::cluster::Cluster;
 use crate::worker::allocation::Allocation;
 use crate::worker::ledger::AllocationId;
