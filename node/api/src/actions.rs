@@ -6,7 +6,7 @@ use gossip_core::slot::Generation;
 use gossip_core::spec::{JobKind, JobSpec, Program};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use starling_core::policy::rollback::restored;
+use starling_core::policy::rollout::rollback::restored;
 use starling_core::view::{JobState, JobView};
 
 use crate::job::Outside;

@@ -6,8 +6,6 @@ from ..cluster import Cluster
 from ..common import expect
 from .steps import Json, eventually, new_project, service
 
-pytestmark = pytest.mark.breadth
-
 
 def hook(script: str, **keys: object) -> Json:
     return {"command": ["sh", "-ec", script.replace("$", "$$")], **keys}
@@ -48,6 +46,7 @@ def test_hooks_run_once_around_each_start_and_stop(cluster: Cluster) -> None:
     expect("after down", log(), [*cycle, *cycle, "stop", "signal"])
 
 
+@pytest.mark.breadth
 def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
     project = new_project(cluster, "mixed")
     project.write({"data/log": ""})

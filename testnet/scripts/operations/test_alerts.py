@@ -249,6 +249,7 @@ def queue_alert(cluster, job):
     wait_until("a queued alert", lambda: receiver(other, "hook")["queued"], TIMEOUT)
 
 
+@pytest.mark.breadth
 def test_queue_survives_an_outage_and_a_restart(cluster, server):
     with uplink_down():
         add(cluster.first, "hook", server.origin + HOOK)
@@ -304,6 +305,7 @@ def test_returning_problem_stays_open_for_longer(cluster, server):
 
 
 @pytest.mark.destroys_cluster
+@pytest.mark.breadth
 def test_sender_without_an_uplink_hands_over(cluster, server):
     add(cluster.first, "hook", server.origin + HOOK)
     sender, other, _ = sender_and_others(cluster)

@@ -16,7 +16,7 @@
 //! Must never: give a copy that is ready its turn while as many others as the spec allows are
 //! between two generations.
 
-pub(crate) mod rollback;
+pub mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
 
