@@ -2,8 +2,6 @@
 
 import os
 
-import pytest
-
 from ..common import run, wait_until
 from ..compose.steps import cut_power, error_of
 from ..data.steps import isolated, on
@@ -80,7 +78,6 @@ def test_written_diverged_copy_makes_it_partial(cluster, repository):
     assert back_up(n1)["volumes"] == ["photos"]
 
 
-@pytest.mark.breadth
 def test_deadlocked_restic_is_killed_and_repeated(cluster, repository):
     n1 = cluster.first
     new_volume(cluster, n1)

@@ -154,7 +154,6 @@ def test_overdue_backup_warns_and_is_made_up(cluster):
     expect_warning(cluster, shown=False)
 
 
-@pytest.mark.breadth
 def test_schedule_warns_while_the_repositorys_node_is_down(cluster):
     n1, n2 = cluster.hosts
     configure(n1, quick_repository(n1), schedule=EVERY_MINUTE)
