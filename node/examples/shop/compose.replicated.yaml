@@ -2,8 +2,14 @@
 #
 #   starling compose -f compose.yaml -f compose.replicated.yaml up -d
 
+# A service without `replicas` would wait for its node. The database follows its volume.
 services:
+  proxy:
+    deploy: {replicas: 1}
+  worker:
+    deploy: {replicas: 1}
   redis:
+    deploy: {replicas: 1}
     # The image's volume would tie Redis to its node. The queue holds no acknowledged order.
     tmpfs: [/data]
 

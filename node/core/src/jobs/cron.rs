@@ -53,6 +53,9 @@ const RUNS_KEPT: usize = 10;
 /// The most active runs of a CronJob that allows them to overlap.
 const OVERLAPPING_MAX: usize = 100;
 
+/// How long a run may take to reach the disk. A slower disk counts as hung.
+const RECORDED_WITHIN_S: usize = 20;
+
 /// The most old runs that go at a time.
 const REMOVED_MAX: usize = 50;
 
@@ -81,7 +84,14 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
             let active_max =
                 if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
             let is_known = |run: &JobId| view.cluster.state().job(run).is_some();
+            // A run that this node has just begun is not in the state before it is on disk.
+            let is_unrecorded = |due| {
+                let run = JobId::of_run(job, due);
+                !is_known(&run) && view.scheduler.drives().contains_key(&run)
+            };
             if begins(view.cluster, now, job, due)
+                && (now.wall.0 > due.0 + 1000 * RECORDED_WITHIN_S as u64
+                    || !schedule.past(now.wall).take(RECORDED_WITHIN_S).any(is_unrecorded))
                 && (!once::needs_side(spec) || once::is_deciding_side(view.cluster))
                 && runs_of(view.cluster, job).filter(|(_, run)| !is_void(run)).count() < active_max
                 && !(RunHistory { job: *job, schedule, is_known }).implies(due)

@@ -41,6 +41,15 @@ impl Project {
             .map_err(|why| invalid(self.document.locate("x-starling", &why)))
     }
 
+    /// Whether the file declares the mount's volume as replicated by itself.
+    pub(super) fn has_own_copies(&self, mount: &Value) -> bool {
+        let volume = &self.document.value["volumes"][mount["source"].as_str().unwrap_or_default()];
+        ["x-starling", "driver_opts"].iter().any(|table| {
+            let copies = super::canonical::text(&volume[table]["copies"]).unwrap_or_default();
+            copies.parse::<u8>().is_ok_and(|copies| copies > 1)
+        })
+    }
+
     /// All services must find a source in the same place, so one mount decides for the others.
     pub(super) fn opted_out(&self) -> BTreeSet<String> {
         let has_own_storage = |volume: &Value| {

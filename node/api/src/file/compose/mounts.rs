@@ -109,9 +109,12 @@ impl Mounts {
         docker_access: &Value,
         asks_to_heal: bool,
     ) -> Result<Self, Complaint> {
-        let avoids_originals = avoids_originals(keys, (site, deployed), asks_to_heal);
+        let declared = declared(keys)?;
+        let can_move =
+            asks_to_heal || declared.iter().any(|mount| keys.project.has_own_copies(mount));
+        let avoids_originals = avoids_originals(keys, (site, deployed), can_move);
         let (project, mut all) = (keys.project, Self { avoids_originals, ..Self::default() });
-        for mount in &declared(keys)? {
+        for mount in &declared {
             keys.warn_of_others(
                 "volumes",
                 mount,
@@ -417,14 +420,12 @@ impl Mounts {
 fn avoids_originals(
     keys: &Keys<'_>,
     (site, deployed): (&Site<'_>, Option<&ProjectJob>),
-    asks_to_heal: bool,
+    can_move: bool,
 ) -> bool {
     let fails_over = match Spread::of(&keys.fields) {
         Spread::Global => false,
         Spread::Replicas | Spread::Constrained => true,
-        Spread::No => {
-            asks_to_heal || keys.fields.get("on_loss").is_some_and(|policy| policy != "wait")
-        }
+        Spread::No => can_move || keys.fields.get("on_loss").is_some_and(|policy| policy != "wait"),
     };
     let in_place = deployed.filter(|job| !job.is_removed && job.spec.live_paths().next().is_some());
     let keeps_paths = in_place.is_some_and(|ProjectJob { spec, .. }| {

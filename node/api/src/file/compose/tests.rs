@@ -163,6 +163,20 @@ fn a_service_that_fails_over_reads_only_shipped_copies() {
 }
 
 #[test]
+fn a_service_that_follows_a_replicated_volume_reads_only_shipped_copies() {
+    for (volume, how) in [
+        ("{}", LocalUse::Live),
+        ("{x-starling: {copies: 2, size: 1G}}", LocalUse::Shipped),
+        ("{driver_opts: {copies: '2', size: 1G}}", LocalUse::Shipped),
+    ] {
+        let service = "{image: x, restart: always, volumes: ['./conf:/conf:ro', 'data:/data']}";
+        let text = format!("services: {{a: {service}}}\nvolumes: {{data: {volume}}}");
+        let job = translate(&text, true, &[]).expect("translates").jobs.remove(0);
+        assert_eq!(job.local[0].how, how, "{volume}");
+    }
+}
+
+#[test]
 fn volumes_that_services_connect_are_created_together() {
     let text = "services:\n  a: {image: x, volumes: [v1:/1]}\n  b: {image: x, volumes: \
         [v2:/2]}\n  c: {image: x, volumes: [v1:/1, v2:/2]}\n  d: {image: x, volumes: \
