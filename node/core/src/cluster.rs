@@ -96,7 +96,7 @@ impl Cluster {
             state,
         };
         cluster.card.restoring = identity.is_restored && cluster.others().next().is_some();
-        cluster.contact = Contact::new(cluster.has_met_nobody());
+        cluster.contact = Contact::new(cluster.has_met_nobody(), cluster.others().collect());
         for node in cluster.others().collect::<Vec<_>>() {
             cluster.liveness.watch(node, now.moment);
         }

@@ -3,7 +3,7 @@
 //! Logs arrive one by one. After a join, a restart or a partition, a node may know a job and not
 //! yet the claim or the volume in another node's log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
@@ -20,19 +20,24 @@ const GAP_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct Contact {
     /// The first and the last message of each peer's current period of contact.
     periods: BTreeMap<NodeId, (Moment, Moment)>,
+    /// The peers that this node was out of contact with, and has not caught up with since.
+    missed: BTreeSet<NodeId>,
     /// This node joined in this start, and has not caught up with any peer yet.
     is_newcomer: bool,
 }
 
 impl Contact {
-    pub(super) fn new(is_newcomer: bool) -> Self {
-        Self { is_newcomer, ..Self::default() }
+    pub(super) fn new(is_newcomer: bool, peers: BTreeSet<NodeId>) -> Self {
+        Self { is_newcomer, missed: peers, ..Self::default() }
     }
 
     pub(super) fn hear(&mut self, node: NodeId, now: Moment, state: &State) {
         let (first, last) = self.periods.entry(node).or_insert((now, now));
         if now.since(*last) > GAP_MAX {
             *first = now;
+            self.missed.insert(node);
+        } else if now.since(*first) >= CATCH_UP {
+            self.missed.remove(&node);
         }
         *last = now;
         if self.is_newcomer && now.since(*first) >= CATCH_UP {
@@ -45,6 +50,7 @@ impl Contact {
 
     pub(super) fn forget(&mut self, node: &NodeId) {
         self.periods.remove(node);
+        self.missed.remove(node);
     }
 
     pub(crate) fn is_newcomer(&self) -> bool {
@@ -53,6 +59,12 @@ impl Contact {
 
     pub(crate) fn is_current(&self, node: &NodeId, now: Moment) -> bool {
         self.periods.get(node).is_some_and(|(_, last)| now.since(*last) <= GAP_MAX)
+    }
+
+    /// Whether the peer may have records from a time when this node was off or cut off from it.
+    pub(crate) fn is_behind(&self, node: &NodeId, now: Moment) -> bool {
+        self.missed.contains(node)
+            || (self.periods.contains_key(node) && !self.is_current(node, now))
     }
 
     pub(crate) fn has_caught_up(&self, node: &NodeId, now: Moment) -> bool {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
+use gossip_core::moment::Moment;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 
@@ -18,6 +19,25 @@ pub fn is_deciding(members: &BTreeSet<NodeId>, is_on_side: impl Fn(&NodeId) -> b
     let side = members.iter().filter(|node| is_on_side(node)).count();
     2 * side > members.len()
         || (2 * side == members.len() && members.first().is_some_and(is_on_side))
+}
+
+/// The nodes whose answers decide a contested call.
+#[derive(Clone, Debug)]
+pub struct Deciders {
+    members: BTreeSet<NodeId>,
+    /// The members that may have created the run or volume without this node knowing of it yet.
+    ahead: BTreeSet<NodeId>,
+}
+
+impl Deciders {
+    pub(crate) fn new(cluster: &Cluster, now: Moment) -> Self {
+        let ahead = cluster.others().filter(|node| cluster.contact().is_behind(node, now));
+        Self { members: cluster.members(), ahead: ahead.collect() }
+    }
+
+    pub(crate) fn agree(&self, has_answered: impl Fn(&NodeId) -> bool) -> bool {
+        is_deciding(&self.members, |node| has_answered(node) && !self.ahead.contains(node))
+    }
 }
 
 pub(crate) fn is_deciding_side(cluster: &Cluster) -> bool {

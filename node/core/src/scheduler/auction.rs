@@ -98,8 +98,8 @@ impl Scheduler {
             }
         }
         // The slots of one call share their run and their volumes.
-        let is_contested = once::is_contested(cx.cluster, spec, &lot[0]);
-        let contested = indices.iter().copied().filter(|_| is_contested).collect();
+        let deciders = once::is_contested(cx.cluster, spec, &lot[0])
+            .then(|| once::Deciders::new(cx.cluster, now.moment));
         let sharing = spec
             .group(&group)
             .map(|group| sharing(cx.cluster, job, group, &indices))
@@ -122,8 +122,7 @@ impl Scheduler {
             homebound,
             excluded,
             doubted,
-            contested,
-            members: if is_contested { cx.cluster.members() } else { BTreeSet::new() },
+            deciders,
             sharing,
         };
         let mut steps = Vec::new();
@@ -148,7 +147,7 @@ impl Scheduler {
         let until = self.drives.get(&lot.job)?.hurries_until.filter(|until| now.moment < *until)?;
         let is_plain = lot.homes.is_empty()
             && lot.doubted.is_empty()
-            && lot.contested.is_empty()
+            && lot.deciders.is_none()
             && !lot.all_or_none;
         let is_told_by_adverts = |it: &&GroupSpec| {
             it.spread.is_empty() && !it.has_affinity() && it.volumes().next().is_none()

@@ -20,7 +20,7 @@ use gossip_core::round::Round;
 use gossip_core::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 
 use crate::event::What;
-use crate::policy::once;
+use crate::policy::once::Deciders;
 use crate::scheduler::fast_path::{Hurry, Next};
 use crate::scheduler::spread::Sharing;
 
@@ -59,10 +59,8 @@ pub struct Lot {
     /// Who may have which of them, where that must never be doubled: it is given to nobody unless
     /// they answer.
     pub doubted: BTreeMap<u32, BTreeSet<NodeId>>,
-    /// These are given to nobody unless the deciding side of `members` answers.
-    pub contested: BTreeSet<u32>,
-    /// All nodes of the cluster.
-    pub members: BTreeSet<NodeId>,
+    /// Set if the other side of a partition could create the same run or volume.
+    pub deciders: Option<Deciders>,
     /// Where its other copies are, if they are to be spread.
     pub sharing: Sharing,
     /// Nobody gets any unless all are taken.
@@ -426,10 +424,11 @@ impl Tender {
                 |answer: &Answer| matches!(answer.decline, Some(Decline::Outdated { .. }));
             answers.get(node).is_some_and(|answer| !outdated(answer))
         };
+        if self.lot.deciders.as_ref().is_some_and(|deciders| !deciders.agree(says)) {
+            return self.lot.indices.iter().copied().collect();
+        }
         let doubted = self.lot.doubted.iter().filter(|(_, nodes)| !nodes.iter().all(says));
-        let is_decided = once::is_deciding(&self.lot.members, says);
-        let contested = self.lot.contested.iter().filter(|_| !is_decided);
-        doubted.map(|(index, _)| index).chain(contested).copied().collect()
+        doubted.map(|(index, _)| *index).collect()
     }
 
     /// The best claim that was reported for each called slot.

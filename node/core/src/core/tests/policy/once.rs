@@ -77,6 +77,35 @@ fn exactly_one_side_of_a_partition_creates_a_volume() {
 }
 
 #[test]
+fn a_returning_node_does_not_create_a_volume_that_it_has_not_heard_of() {
+    for (case, away_ms, restarts) in
+        [("partition", 20_000, false), ("short partition", 3500, false), ("restart", 0, true)]
+    {
+        let (mut cluster, second) = (Cluster::new(&[1000, 1000, 8000]), JobId::new([6; 16]));
+        cluster.run(6000);
+        let known = cluster.past();
+        cluster.dead.push(2);
+        cluster.ask(0, Ask::Submit { job: job(), spec: Box::new(keeping(true)) });
+        cluster.run(1000 + away_ms);
+        let home = cluster.places()[0].0;
+        cluster.dead.clear();
+        cluster.behind = Some(2);
+        if restarts {
+            cluster.add(2, 8000, 2, known, &Default::default());
+        }
+        let spec = JobSpec { name: "second".to_owned(), ..keeping(true) };
+        cluster.ask(2, Ask::Submit { job: second, spec: Box::new(spec) });
+        cluster.run(3000);
+        assert_eq!(cluster.places(), [(home, 1)], "{case}");
+        cluster.behind = None;
+        cluster.dead.push(2);
+        cluster.mend();
+        cluster.run(10_000);
+        assert_eq!(cluster.places(), [(home, 1); 2], "{case}");
+    }
+}
+
+#[test]
 fn work_that_is_removed_and_created_again_still_waits() {
     let service = compose_service(&Cluster::new(&[1000; 3]));
     let mut with_copies = service.clone();
