@@ -4,7 +4,7 @@ from ..cluster import Cluster
 from ..common import expect, run, wait_until
 from ..common.hosts import GATEWAY
 from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
-from .lab import background
+from .lab import OUTSIDE_ADDRESS, OUTSIDE_NAME, background
 from .steps import (
     CHECKED,
     CURL,
@@ -103,6 +103,8 @@ def test_internal_network(cluster: Cluster) -> None:
     inner, edge = only_task(cluster, "inner"), only_task(cluster, "edge")
     expect("job", inner.get("edge")["job"], "edge")
     expect("job", edge.get("inner")["job"], "inner")
+    expect("an outside name", edge.dig(OUTSIDE_NAME), [OUTSIDE_ADDRESS])
+    expect("that name on the internal network", inner.dns_status(OUTSIDE_NAME), "SERVFAIL")
     outside = f"{GATEWAY}:8000"
     with background("busybox", "httpd", "-f", "-p", outside, "-h", "/etc"):
         wait_until("the outside server", lambda: run(*CURL, f"{outside}/passwd"), TIMEOUT)

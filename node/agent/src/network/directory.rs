@@ -21,7 +21,7 @@ use runtime::net::Subnet;
 use runtime::net::overlay::{Filter, FixedRange, Readiness};
 use starling_core::Core;
 
-use super::attachments::Attachments;
+use super::attachments::{Attachments, is_internal};
 use super::catch_all::Exclusions;
 use super::pods::{self, StoredLabels};
 use super::restrictions::Forbidden;
@@ -108,6 +108,7 @@ pub(super) struct Replica {
     pub(super) networks: BTreeSet<String>,
     pub(super) readiness: Readiness,
     pub(super) resolvers: Vec<IpAddr>,
+    pub(super) is_internal: bool,
     pub(super) links: BTreeMap<String, String>,
     pub(super) fixed: Vec<FixedRange>,
     pub(super) is_direct: bool,
@@ -261,6 +262,8 @@ pub(super) fn replicas(
                     .filter(|_| *node == me)
                     .map(|own| super::subnets::ranges(core, own, &spec.namespace))
                     .unwrap_or_default(),
+                is_internal: *node == me
+                    && attached.is_none_or(|it| is_internal(core, it, &spec.namespace)),
                 is_direct: *node == me && spec.project().is_some(),
                 links: links
                     .map(|(alias, name)| (alias.to_lowercase(), name.to_lowercase()))

@@ -124,6 +124,7 @@ pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay
         networks: it.networks.clone(),
         readiness: if withdrawn.contains(&it.start) { Readiness::No } else { it.readiness },
         resolvers: it.resolvers.clone(),
+        is_internal: it.is_internal,
         links: it.links.clone(),
         fixed: it.fixed.clone(),
         is_direct: it.is_direct,

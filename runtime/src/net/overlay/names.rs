@@ -231,10 +231,10 @@ impl Names {
                     break;
                 }
                 None => {
-                    let servers =
-                        if let Client::Task(it) = client { &it.resolvers[..] } else { &[] };
-                    let servers =
-                        servers.iter().map(|server| self.reachable(client, *server)).collect();
+                    let Some(servers) = self.upstream(client) else {
+                        response.metadata.response_code = ResponseCode::ServFail;
+                        break;
+                    };
                     let query = if response.answers.is_empty() {
                         bytes.to_vec()
                     } else {
@@ -281,6 +281,24 @@ impl Names {
         let linked = if let Client::Task(it) = client { it.links.get(name) } else { None };
         let records = self.records(client, linked.map_or(name, String::as_str), query);
         records.map(Ok).or(is_ours.then_some(Err(ResponseCode::NXDomain)))
+    }
+
+    /// The servers for the client's other names: empty for the host's, and `None` if it may ask none.
+    fn upstream(&self, client: Client<'_>) -> Option<Vec<IpAddr>> {
+        let Client::Task(own) = client else { return Some(Vec::new()) };
+        let servers = own.resolvers.iter().map(|server| self.reachable(client, *server));
+        if !own.is_internal {
+            return Some(servers.collect());
+        }
+        let shared = self.plan.services.iter().filter(|service| client.finds(service, None));
+        let inside: BTreeSet<IpAddr> = shared
+            .flat_map(|service| {
+                service.replicas.iter().map(|it| it.address).chain([service.address])
+            })
+            .map(IpAddr::from)
+            .collect();
+        Some(Vec::from_iter(servers.filter(|server| inside.contains(server))))
+            .filter(|servers| !servers.is_empty())
     }
 
     /// Queries are forwarded from the host, which has no route to fixed addresses.

@@ -210,6 +210,8 @@ pub struct Replica {
     pub readiness: Readiness,
     /// Where its queries for other names go, instead of the host's resolver.
     pub resolvers: Vec<IpAddr>,
+    /// Whether it has only internal networks. Its queries then go only to the cluster's containers.
+    pub is_internal: bool,
     /// Names that only it resolves, each with the name that it stands for. All are in lower case.
     pub links: BTreeMap<String, String>,
     /// The subnets of its networks. Empty for the replicas of other nodes.

@@ -88,6 +88,7 @@ pub(super) mod tests {
             networks: networks.clone(),
             readiness: *readiness,
             resolvers: Vec::new(),
+            is_internal: false,
             links: BTreeMap::new(),
         };
         Service {

@@ -45,6 +45,23 @@ fn ask(plan: Plan, from: &str, name: &str, kind: RecordType) -> String {
 }
 
 #[test]
+fn an_internal_container_asks_only_servers_of_its_networks() {
+    for (server, name, expected) in [
+        (None, "web", "10.76.0.1"),
+        (None, "example.com", "ServFail"),
+        (Some("192.0.2.53"), "example.com", "ServFail"),
+        (Some(STRANGER), "example.com", "ServFail"),
+        (Some(WEB), "example.com", "forward"),
+    ] {
+        let mut plan = plan();
+        let db = &mut Arc::make_mut(&mut plan.services[1]).replicas[0];
+        db.is_internal = true;
+        db.resolvers.extend(server.map(|it| it.parse::<IpAddr>().expect("valid")));
+        assert_eq!(ask(plan, DB, name, RecordType::A), expected, "{name} with {server:?}");
+    }
+}
+
+#[test]
 fn each_client_resolves_the_services_of_its_networks() {
     use RecordType::{A, AAAA, PTR, SRV};
     for (from, name, kind, expected) in [
