@@ -158,7 +158,7 @@ class Cluster:
                     # Cancels the move.
                     self.first.cli("volume", "move", "-d", name, copy["node"])
         if volumes:
-            self.first.cli("volume", "rm", *volumes)
+            self.first.cli("volume", "rm", "--all-nodes", *volumes)
 
 
 @dataclass(frozen=True)

@@ -58,9 +58,16 @@ pub struct ExportVolumeQuery {
 pub struct RemoveVolumeQuery {
     /// Delete only this node's copy.
     pub node: Option<String>,
+    /// Delete it also if several nodes have independent copies.
+    #[serde(default)]
+    pub all_nodes: bool,
     /// Ignore users that are not active, and do not wait for unreachable members.
     #[serde(default)]
     pub force: bool,
+}
+
+impl RemoveVolumeQuery {
+    pub const ALL_COPIES: Self = Self { node: None, all_nodes: true, force: false };
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]

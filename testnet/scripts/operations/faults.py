@@ -160,7 +160,7 @@ def split_volume(cluster: Cluster, host: Host) -> Fault:
     wait_for_members(cluster.hosts)
     yield Expected("volume_split", "critical", "twice", {"namespace": "default"})
     first.cli("rm", *writers)
-    remove = ["volume", "rm", "twice"]
+    remove = ["volume", "rm", "--all-nodes", "twice"]
     eventually("the removal of the volume", lambda: first.cli(*remove, check=False).returncode, 0)
 
 

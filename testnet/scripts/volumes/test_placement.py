@@ -10,6 +10,7 @@ from .steps import (
     daemon,
     eventually,
     expect_copies,
+    expect_error,
     expect_file,
     expect_running,
     expect_waiting,
@@ -117,6 +118,13 @@ def test_global_service_has_a_copy_per_node(cluster: Cluster) -> None:
     n1.cli(*RUN, "-d", "--name", "agent", "--global", *MOUNT, BUSYBOX, *daemon(record("rows")))
     expect_file(cluster, "rows", {host.name: host.name for host in cluster.hosts})
     expect_copies(cluster, "ledger", ["n1 current", "n2 current", "n3 current"])
+    n1.cli("rm", "agent")
+    for flags in ([], ["--force"]):
+        expect_error(n1, "ambiguous", "volume", "rm", *flags, "ledger")
+    n1.cli("volume", "rm", "--node", "n2", "ledger")
+    expect_copies(cluster, "ledger", ["n1 current", "n3 current"])
+    n1.cli("volume", "rm", "--all-nodes", "ledger")
+    eventually("the volumes", cluster.volumes, {})
 
 
 def test_namespaces_do_not_share(cluster: Cluster) -> None:

@@ -246,7 +246,8 @@ async fn destroy(frameworks: Frameworks, volumes: ResourceSet) {
         );
         let principal = Principal::admin(format!("role:{}", it.role));
         // The journal may still show the reservation that the framework has just destroyed.
-        let query = starling_api::volumes::RemoveVolumeQuery { node: None, force: true };
+        let query =
+            starling_api::volumes::RemoveVolumeQuery { node: None, all_nodes: true, force: true };
         // A volume that no task ever used does not exist.
         if let Err(error) = frameworks.volumes.remove_volume(&principal, &name, query).await {
             tracing::info!(name, why = error.one_line(), "a destroyed volume was not removed");

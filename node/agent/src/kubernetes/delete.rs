@@ -314,7 +314,7 @@ impl Kubernetes {
         let (name, mut commit) = (format!("{}/{}", claim.namespace, claim.name), Commit::default());
         if !Notes::of(&claim.value).keeps_volume
             && let Err(error) =
-                self.volumes.remove_volume(principal, &name, RemoveVolumeQuery::default()).await
+                self.volumes.remove_volume(principal, &name, RemoveVolumeQuery::ALL_COPIES).await
             && error.kind() != ErrorKind::NotFound
         {
             return Err(error);

@@ -445,7 +445,7 @@ impl Projects {
             {
                 let removed = self
                     .volumes
-                    .remove_volume(principal, &volume.reference(), RemoveVolumeQuery::default())
+                    .remove_volume(principal, &volume.reference(), RemoveVolumeQuery::ALL_COPIES)
                     .await;
                 notices.extend(
                     removed

@@ -142,6 +142,7 @@ impl VolumeManager {
         {
             return Err(in_use(&volume, "it is being moved".into(), "wait for the move to end"));
         }
+        super::unused::check_scope(&volume, &query)?;
         self.delete_mirrors(&name, &copies, &query).await?;
         copies.retain(|copy| copy.mirror.is_none());
         self.delete(principal, &name, &copies, &query).await?;

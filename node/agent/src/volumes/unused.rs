@@ -2,6 +2,8 @@
 //!
 //! Neither deletes more than Docker's command would, unless the request asks for it.
 
+use std::collections::BTreeSet;
+
 use gossip_core::container::ProjectVolume;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::volume::anonymous_owner;
@@ -79,7 +81,7 @@ impl VolumeManager {
                 report.volumes.push(reference);
             } else {
                 // This checks again: a user may have appeared while the others were deleted.
-                match self.remove_volume(principal, &name, RemoveVolumeQuery::default()).await {
+                match self.remove_volume(principal, &name, RemoveVolumeQuery::ALL_COPIES).await {
                     Ok(removed) => {
                         report.volumes.extend(removed.volumes);
                         report.notices.extend(removed.notices);
@@ -115,4 +117,23 @@ fn reason_to_keep(
     } else {
         None
     }
+}
+
+/// Docker deletes the data of one host, so that of several needs a flag.
+pub(super) fn check_scope(
+    volume: &VolumeView,
+    query: &RemoveVolumeQuery,
+) -> Result<(), ServiceError> {
+    let has_own_data =
+        |copy: &&CopyView| matches!(copy.state, CopyRole::Current | CopyRole::Diverged);
+    let nodes: BTreeSet<_> =
+        volume.copies.iter().filter(has_own_data).map(|copy| copy.node.as_str()).collect();
+    if query.all_nodes || query.node.is_some() || volume.cache || nodes.len() <= 1 {
+        return Ok(());
+    }
+    let name = volume.reference();
+    let complaint = Complaint::new("ambiguous", format!("{name} was not removed"))
+        .because(format!("{} each have their own data in it", Vec::from_iter(nodes).join(", ")))
+        .hint(format!("run `starling volume rm {name}` with --node NODE or --all-nodes"));
+    Err(ServiceError::conflict(complaint))
 }

@@ -200,10 +200,10 @@ async fn remove(call: &Call, name: &str) -> Result<(), Refusal> {
     }
     match volume["Status"]["Volume"].as_str() {
         Some(stored) => {
-            _ = call
-                .service
-                .remove_volume(&call.principal, stored, RemoveVolumeQuery::default())
-                .await?
+            // `docker compose down -v` means all data of its project.
+            let all_nodes = volume["Labels"][PROJECT_LABEL].is_string();
+            let query = RemoveVolumeQuery { all_nodes, ..RemoveVolumeQuery::default() };
+            call.service.remove_volume(&call.principal, stored, query).await?;
         }
         None => {
             call.principal.authorize(Role::Admin, "remove_volume_with_options")?;

@@ -88,6 +88,9 @@ pub(crate) enum VolumeCommand {
         /// Delete only this node's copy
         #[arg(long)]
         node: Option<String>,
+        /// Delete the volume also if several nodes have independent copies
+        #[arg(long, conflicts_with = "node")]
+        all_nodes: bool,
         /// Ignore stopped jobs and other inactive users, and do not wait for unreachable nodes
         #[arg(short, long)]
         force: bool,
@@ -228,20 +231,12 @@ pub(crate) async fn run(
         VolumeCommand::Inspect { name } => {
             out.json(client.wait_for(&path(&name, "", None)).await?.bytes())?
         }
-        VolumeCommand::Rm { names, node, force } => {
+        VolumeCommand::Rm { names, node, all_nodes, force } => {
             for name in names {
-                report(
-                    client
-                        .delete_slowly(&with_flag(
-                            &path(&name, "", node.as_deref()),
-                            "force",
-                            force,
-                        ))
-                        .await?
-                        .bytes(),
-                    "removed",
-                    out,
-                )?;
+                let route = with_flag(&path(&name, "", node.as_deref()), "force", force);
+                let reply =
+                    client.delete_slowly(&with_flag(&route, "all_nodes", all_nodes)).await?;
+                report(reply.bytes(), "removed", out)?;
             }
         }
         VolumeCommand::Prune { all, all_nodes, force } => {

@@ -130,7 +130,8 @@ pub(super) async fn down(
         );
     }
     for (kind, name) in all {
-        match client.delete_slowly(&format!("/v1/{kind}s/{}", segment(&name))).await {
+        let scope = if kind == "volume" { "?all_nodes=true" } else { "" };
+        match client.delete_slowly(&format!("/v1/{kind}s/{}{scope}", segment(&name))).await {
             Err(failed) if failed.code().is_some_and(|it| it.starts_with("no_such_")) => {}
             Err(failed) if failed.code().is_some_and(|it| it.ends_with("in_use")) => {
                 out.warn(&format!("warning: {kind} {name} stays, because it is still in use"))

@@ -73,7 +73,7 @@ class Service(Workload):
 
     def delete(self) -> None:
         self.remove()
-        self._cli("volume", "rm", self.volume, accept=["no_such_volume"])
+        self._cli("volume", "rm", "--all-nodes", self.volume, accept=["no_such_volume"])
 
     def _create_secret(self) -> str:
         """Create the secret of the current version, and return the flag that mounts it."""

@@ -44,7 +44,7 @@ def remove_volume(world: World, choose: Choices) -> bool:
     clients = _clients(world, choose)
     if volume.unused:
         volume.delete()
-    return world.attempt(lambda: clients.starling("volume", "rm", name))
+    return world.attempt(lambda: clients.starling("volume", "rm", "--all-nodes", name))
 
 
 @operation(weight=2)
