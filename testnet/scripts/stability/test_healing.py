@@ -132,7 +132,9 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
         kubectl.apply(job("migrate", 1002), manifest("CronJob", "bill", spec=schedule))
         once = ["--mode=replicated-job", "--restart-condition=none", "--stop-grace-period=1s"]
         docker.cli("service", "create", "-d", "--name=send", *once, BUSYBOX, "sleep", "1004")
-        numbers = range(1001, 1005)
+        always = ["-d", "--restart=always", "--stop-timeout=1"]
+        docker.cli("run", *always, "--name=box", BUSYBOX, "sleep", "1005")
+        numbers = range(1001, 1006)
         wait_until("the jobs", lambda: all(sleepers(cluster, number) for number in numbers), 90)
 
     def processes():

@@ -341,7 +341,10 @@ impl<'a> Loss<'a> {
         {
             return Err(Obstacle::new(
                 "it waits for its node, so that it never runs twice",
-                task.fix("run it with --rerun on-loss"),
+                task.fix(match task.spec.kind {
+                    JobKind::Batch => "run it with --rerun on-loss",
+                    JobKind::Service => "run it with `docker service create`",
+                }),
             ));
         }
         Ok(())

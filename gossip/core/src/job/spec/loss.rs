@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadSpec, JobKind, JobSpec};
+use super::{BadSpec, CONTAINER_LABEL, JobKind, JobSpec};
 use crate::id::NodeId;
 use crate::protocol::lease::WITNESSES_MIN;
 
@@ -86,7 +86,8 @@ impl JobSpec {
             || self.pod().is_some()
     }
 
-    /// Whether it is a single batch task, or a Compose service that is meant for its home node.
+    /// Whether it is a single batch task, a Docker container, or a Compose service that is meant
+    /// for its home node.
     pub fn is_declared_once(&self) -> bool {
         let is_at_home =
             |group: &super::GroupSpec| group.prefers.or_else(|| group.pinned_node()).is_some();
@@ -94,6 +95,7 @@ impl JobSpec {
             && !self.asks_for_replacement()
             && !self.wants_failover()
             && (self.kind == JobKind::Batch
+                || self.labels.contains_key(CONTAINER_LABEL)
                 || (self.project_service().is_some() && self.groups.iter().all(is_at_home)))
     }
 

@@ -1,6 +1,6 @@
 //! Work that was declared once runs once.
 
-use gossip_core::spec::{FAILOVER_LABEL, OnLoss, PROJECT_LABEL, SERVICE_LABEL};
+use gossip_core::spec::{CONTAINER_LABEL, FAILOVER_LABEL, OnLoss, PROJECT_LABEL, SERVICE_LABEL};
 
 use crate::core::tests::*;
 
@@ -34,6 +34,8 @@ fn only_a_task_that_was_declared_once_is_awaited() {
     array.groups[0].count = 2;
     with_copies.labels.insert(FAILOVER_LABEL.into(), "true".into());
     native.labels.clear();
+    let mut container = JobSpec { kind: JobKind::Service, ..batch() };
+    container.labels.insert(CONTAINER_LABEL.into(), "a".repeat(64));
     for (case, spec, running) in [
         ("batch", batch(), 0),
         ("Compose", service.clone(), 0),
@@ -43,6 +45,8 @@ fn only_a_task_that_was_declared_once_is_awaited() {
         ("replicas: 1", JobSpec { heals: true, ..service }, 1),
         ("--copies", with_copies, 1),
         ("native service", native, 1),
+        ("docker run --restart always", container.clone(), 0),
+        ("Docker Compose's second replica", JobSpec { heals: true, ..container }, 1),
         ("array", array, 2),
     ] {
         let mut cluster = Cluster::new(&[1000; 3]);
