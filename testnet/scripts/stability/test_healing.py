@@ -143,6 +143,7 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
     before = processes()
     with partitioned(n3):
         eventually("hosts that run the ordinary job", lambda: len(sleepers(cluster, 1001)), 2)
+        assert "may still run" in docker.cli("restart", "box", check=False).stderr
         stays("the jobs without retries", lambda: processes()[1:], before[1:], TAKEOVER)
     eventually("the originals alone", processes, before)
     stays("the originals", processes, before)

@@ -44,6 +44,7 @@ impl Containers {
         self.wait_until_launched(principal, submitted?).await.map(|()| true)
     }
 
+    /// Changes nothing if the container may still run on an unreachable node.
     pub(crate) async fn restart_container(
         &self,
         principal: &Principal,
@@ -54,11 +55,20 @@ impl Containers {
     ) -> Result<(), ServiceError> {
         let console = self.console_of(container);
         let _starting = console.starting.subscribe();
+        self.confirm_ended(container).await?;
         if container.is_removed_at_exit() {
             self.announce_restart(principal, container).await?;
         }
         if self.stop_container(principal, container, options).await? {
             on_stop();
+        }
+        // Its node was lost during the stop. The start is stored, so that it does not stay stopped.
+        if let Err(error) = self.confirm_ended(container).await {
+            let locked = self.lock_container(principal, container).await?;
+            if !locked.is_active() {
+                self.submit_start(principal, &locked, translate).await?;
+            }
+            return Err(error);
         }
         self.start_container(principal, container, translate).await.map(drop)
     }

@@ -43,7 +43,7 @@ impl JobManager {
             ),
         );
         let cause = |node: &String| {
-            format!("node {node} is unreachable, and stops its tasks only when it returns")
+            format!("node {node} is unreachable, and cannot stop its tasks until it returns")
         };
         Err(ServiceError::conflict(nodes.iter().map(cause).fold(complaint, Complaint::because)))
     }

@@ -159,8 +159,7 @@ impl Service {
         self.parts
             .containers
             .restart_container(principal, container, options, on_stop, translate)
-            .await?;
-        self.parts.containers.confirm_ended(container).await
+            .await
     }
 
     pub async fn stop_container(
