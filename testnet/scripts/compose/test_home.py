@@ -117,6 +117,7 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     assert "n3" in str(other.error("compose", "up", "-d", "writable"))
     for command in (["stop", "doomed"], ["down", "doomed"], ["down", "doomed"]):
         expect(command[0], other.error("compose", *command)["code"], "may_still_run")
+    assert "may still run" in other.through("docker", "kill", "stuck", check=False).stderr
     docker = cluster.docker()
     stuck = docker.output("ps", "-aq", "--filter", "label=com.docker.compose.service=stuck")
     for command in (["stop"], ["stop"], ["rm", "-f"], ["rm", "-f"]):

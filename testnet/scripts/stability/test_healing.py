@@ -134,6 +134,7 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
         docker.cli("service", "create", "-d", "--name=send", *once, BUSYBOX, "sleep", "1004")
         always = ["-d", "--restart=always", "--stop-timeout=1"]
         docker.cli("run", *always, "--name=box", BUSYBOX, "sleep", "1005")
+        docker.cli("run", *always, "--name=killed", BUSYBOX, "sleep", "1006")
         numbers = range(1001, 1006)
         wait_until("the jobs", lambda: all(sleepers(cluster, number) for number in numbers), 90)
 
@@ -143,9 +144,11 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
     before = processes()
     with partitioned(n3):
         eventually("hosts that run the ordinary job", lambda: len(sleepers(cluster, 1001)), 2)
-        assert "may still run" in docker.cli("restart", "box", check=False).stderr
+        for command in (["restart", "box"], ["kill", "killed"]):
+            assert "may still run" in docker.cli(*command, check=False).stderr
         stays("the jobs without retries", lambda: processes()[1:], before[1:], TAKEOVER)
     eventually("the originals alone", processes, before)
+    eventually("the killed container", lambda: sleepers(cluster, 1006), {})
     stays("the originals", processes, before)
 
 

@@ -244,8 +244,12 @@ pub(super) async fn list(call: &Call) -> Reply {
         || limit.is_some()
         || !filters.values("status").is_empty()
         || !filters.values("exited").is_empty();
+    // `docker compose kill` skips what is not listed, and a lost container may still run.
+    let with_lost = call.is_from_compose();
     let is_wanted = |it: &Container| {
-        (with_ended || ["running", "paused", "restarting"].contains(&it.state()))
+        (with_ended
+            || ["running", "paused", "restarting"].contains(&it.state())
+            || (with_lost && it.state() == "dead"))
             && filters.any("id", |id| it.id.starts_with(id))
             && filters.has_name(&it.name)
             && filters.has_labels(&it.labels())

@@ -58,10 +58,10 @@ pub(super) async fn restart(call: &Call, it: &Container) -> Reply {
 pub(super) async fn kill(call: &Call, it: &Container) -> Reply {
     let signal = signal_of(call)?;
     // Docker Compose kills every replica, and the service must not restart them.
-    if it.is_project_replica()
-        && call.is_from("compose/")
-        && signal.is_none_or(|signal| signal == 9)
-    {
+    let is_replica = it.is_project_replica() && call.is_from("compose/");
+    // No signal reaches an unreachable node, but a stop does once it returns.
+    let is_lost = it.record.is_some() && it.state() == "dead";
+    if (is_replica || is_lost) && signal.is_none_or(|signal| signal == 9) {
         call.service
             .stop_container(&call.principal, it, StopOptions { signal: Some(9), timeout: None })
             .await?;
