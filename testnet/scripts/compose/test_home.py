@@ -96,6 +96,7 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     services["once-anywhere"] = service()
     for name in ("doomed", "stuck"):
         services[name] = service(restart="always", volumes=["./data:/data"])
+    services["scaled"] = service(restart="always")
     for checkout in (project, other):
         checkout.define(services)
     project.up()
@@ -117,6 +118,11 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     assert "n3" in str(other.error("compose", "up", "-d", "writable"))
     for command in (["stop", "doomed"], ["down", "doomed"], ["down", "doomed"]):
         expect(command[0], other.error("compose", *command)["code"], "may_still_run")
+    for command in (
+        ["compose", "up", "-d", "--scale=scaled=0", "scaled"],
+        ["scale", f"{project.name}-scaled=0"],
+    ):
+        expect(command[0], other.error(*command)["code"], "may_still_run")
     assert "may still run" in other.through("docker", "kill", "stuck", check=False).stderr
     docker = cluster.docker()
     stuck = docker.output("ps", "-aq", "--filter", "label=com.docker.compose.service=stuck")

@@ -135,8 +135,10 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
         always = ["-d", "--restart=always", "--stop-timeout=1"]
         docker.cli("run", *always, "--name=box", BUSYBOX, "sleep", "1005")
         docker.cli("run", *always, "--name=killed", BUSYBOX, "sleep", "1006")
-        numbers = range(1001, 1006)
-        wait_until("the jobs", lambda: all(sleepers(cluster, number) for number in numbers), 90)
+        replica = ["--name=scaled", "--stop-grace-period=1s", BUSYBOX, "sleep", "1007"]
+        docker.cli("service", "create", "-d", *replica)
+        numbers, ended = range(1001, 1006), (1006, 1007)
+        wait_until("the jobs", lambda: all(sleepers(cluster, n) for n in (*numbers, *ended)), 90)
 
     def processes():
         return [sleepers(cluster, number) for number in numbers]
@@ -144,11 +146,12 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
     before = processes()
     with partitioned(n3):
         eventually("hosts that run the ordinary job", lambda: len(sleepers(cluster, 1001)), 2)
-        for command in (["restart", "box"], ["kill", "killed"]):
+        wait_until_lost(n1, n3)
+        for command in (["restart", "box"], ["kill", "killed"], ["service", "scale", "scaled=0"]):
             assert "may still run" in docker.cli(*command, check=False).stderr
         stays("the jobs without retries", lambda: processes()[1:], before[1:], TAKEOVER)
     eventually("the originals alone", processes, before)
-    eventually("the killed container", lambda: sleepers(cluster, 1006), {})
+    eventually("the stopped tasks", lambda: [sleepers(cluster, n) for n in ended], [{}, {}])
     stays("the originals", processes, before)
 
 

@@ -6,6 +6,7 @@ use starling_api::submit::SubmitRequest;
 use starling_api::types::{Accepted, Submission};
 use starling_core::effect::Ack;
 
+use super::lifecycle::wait_until_stopped;
 use super::{Completion, JobManager};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -23,7 +24,7 @@ impl JobManager {
         self.submit_spec(principal, ack, Submission::new(job.spec, request.key)).await
     }
 
-    /// Sets the number of replicas of a service.
+    /// Sets the number of replicas of a service. Zero returns once all have ended, like a stop.
     pub(crate) async fn scale(
         &self,
         principal: &Principal,
@@ -31,7 +32,13 @@ impl JobManager {
         ack: Ack,
         request: ScaleRequest,
     ) -> Result<(Completion, Accepted), ServiceError> {
-        self.act(principal, job, ack, JobAction::Scale(request.replicas)).await
+        let (completion, accepted) =
+            self.act(principal, job, ack, JobAction::Scale(request.replicas)).await?;
+        if request.replicas == 0 {
+            wait_until_stopped(self, accepted.job).await?;
+            self.confirm_job_ended(accepted.job).await?;
+        }
+        Ok((completion, accepted))
     }
 
     /// Replaces every replica of a service in a rolling update.

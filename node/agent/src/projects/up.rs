@@ -327,6 +327,7 @@ impl Rollout<'_> {
             replace = Replace::Always;
         }
         let (job_name, ingress) = (spec.name.clone(), ingress_of(&spec));
+        let is_scaled_to_zero = !spec.global && spec.groups.iter().all(|group| group.count == 0);
         let replacement = Replacement {
             projects: self.projects,
             operator: &self.operator,
@@ -345,7 +346,11 @@ impl Rollout<'_> {
             is_changed: report.done != Some(Done::Unchanged),
         });
         self.tell(UpEvent::Applied { report: report.into() }).await;
-        let Some(job) = self.wait(name, until).await? else { return Ok(()) };
+        let reached = self.wait(name, until).await?;
+        if is_scaled_to_zero {
+            self.confirm_ended(name).await?;
+        }
+        let Some(job) = reached else { return Ok(()) };
         // This also makes the service's name resolve here before the client goes on.
         let (closed, agent) =
             (self.projects.network.closed_port(&ingress).await?, &self.projects.agent.facts);
@@ -370,6 +375,18 @@ impl Rollout<'_> {
         };
         self.tell(UpEvent::Reached { service: name.to_owned(), state: state.to_owned() }).await;
         Ok(())
+    }
+
+    /// Fails if a task of the service may still run on an unreachable node.
+    async fn confirm_ended(&self, service: &str) -> Result<(), ServiceError> {
+        let (project, service) = (self.project.clone(), service.to_owned());
+        self.projects
+            .jobs
+            .confirm_ended(move |_, _, spec| {
+                spec.namespace == project.namespace
+                    && spec.project_service() == Some((project.name.as_str(), service.as_str()))
+            })
+            .await
     }
 
     async fn members(&self, service: &str) -> Result<Vec<Member>, ServiceError> {

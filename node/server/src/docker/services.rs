@@ -121,6 +121,14 @@ async fn list(call: &Call) -> Reply {
 async fn inspect(call: &Call, name: &str) -> Reply {
     let job = find(call, name).await?;
     let mut service = describe(call, &job);
+    // The CLI waits for a scale to zero by this status. It ignores the tasks of a node that is down.
+    if !job.spec.global && job.view.wanted == 0 {
+        if let Err(error) = call.service.confirm_job_ended(&call.principal, &job).await {
+            service["UpdateStatus"] = json!({ "State": "paused", "Message": error.one_line() });
+        } else if job.tasks.iter().any(Instance::is_running) {
+            service["UpdateStatus"] = json!({ "State": "updating", "Message": "stopping tasks" });
+        }
+    }
     if call.flag("insertDefaults") {
         translate::insert_defaults(&mut service["Spec"], &job.spec);
     }

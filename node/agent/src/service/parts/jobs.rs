@@ -75,6 +75,16 @@ impl Service {
         principal.redact(self.parts.jobs.inspect_job(principal, text).await)
     }
 
+    /// Fails if a task of the job may still run on an unreachable node.
+    pub async fn confirm_job_ended(
+        &self,
+        principal: &Principal,
+        job: &Workload,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Viewer, "inspect_job")?;
+        self.parts.jobs.confirm_job_ended(job.view.id).await
+    }
+
     pub async fn wait_for_job(
         &self,
         principal: &Principal,
