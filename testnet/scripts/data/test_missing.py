@@ -10,6 +10,7 @@ from ..common import image_name, run, wait_until
 from ..common.hosts import wait_for_members
 from ..docker.client import Session
 from ..volumes.steps import (
+    BUSYBOX,
     TIMEOUT,
     create_volume,
     directory_of,
@@ -175,6 +176,8 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     start_service(cluster, "tied", *on(n2), image=image_name("stateful"), on_start=record("rows"))
     expect_rows(cluster, "n2", "tied")
     n1.cli("stop", "tied")
+    box = ["--name=box", "--restart=always", "--stop-timeout=0", "-p", "8033:80", BUSYBOX]
+    cluster.docker(n2).cli("run", "-d", *box, "sleep", "1d")
     question, code = answer_removal(n1, "")
     assert ("shop/ledger" in question, code != 0) == (True, True)
     assert len(n1.items("node", "ls")) == 3
@@ -182,6 +185,8 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     n1.cli("start", "db")
     expect_rows(cluster, "")
     [new_home] = n1.running_on("db")
+    assert "removed from the cluster" in cluster.docker().cli("start", "box", check=False).stderr
+    cluster.docker().cli("rm", "-f", "box")
 
     wait_until("n2 to learn of its removal", lambda: n2.read("status").get("removed"), TIMEOUT)
     n2.cli("down")

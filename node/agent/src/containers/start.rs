@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::id::JobId;
-use gossip_core::spec::JobSpec;
+use gossip_core::spec::{GroupSpec, JobSpec};
 use serde_json::json;
 use starling_api::Ack;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::rebase::rebase;
 use starling_api::query::Named;
 use starling_api::types::Launched;
+use starling_core::Core;
 use tokio::time::Instant;
 
-use super::{Container, Containers, Locked, StopOptions, Translate, error};
+use super::{Container, Containers, Locked, StopOptions, Translate, conflict, error};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::store::Commit;
@@ -31,6 +32,9 @@ impl Containers {
     ) -> Result<bool, ServiceError> {
         let locked = self.lock_container(principal, container).await?;
         if locked.is_active() {
+            if let Some(job) = &locked.job {
+                self.check_node(&locked, &job.spec).await?;
+            }
             return Ok(false);
         }
         let console = Arc::clone(&locked.console);
@@ -73,6 +77,22 @@ impl Containers {
         self.start_container(principal, container, translate).await.map(drop)
     }
 
+    /// Fails if the container can run only on a node that was removed.
+    async fn check_node(&self, container: &Container, spec: &JobSpec) -> Result<(), ServiceError> {
+        let Some(node) = spec.groups.iter().find_map(GroupSpec::named_node) else { return Ok(()) };
+        let removed =
+            move |core: &Core, _| core.state().is_out(&node).then(|| core.node_name(&node));
+        let Some(name) = self.agent.store.look(removed).await? else { return Ok(()) };
+        let next = match spec.project_service() {
+            Some((_, service)) => format!("run `docker compose up --force-recreate {service}`"),
+            None => "remove it and create it again".to_owned(),
+        };
+        Err(conflict(format!(
+            "container {} can run only on node {name}, which was removed from the cluster; {next}",
+            container.name
+        )))
+    }
+
     /// The node that would remove the container at its exit may be another one.
     async fn announce_restart(
         &self,
@@ -106,6 +126,7 @@ impl Containers {
         };
         let (mut spec, mut commit) =
             (self.next_spec(principal, container, record, translate).await?, Commit::default());
+        self.check_node(container, &spec).await?;
         spec.tasks_mut()
             .for_each(|task| task.attached = container.console.started.receiver_count() > 0);
         // A value beats a deletion, so the container survives its concurrent removal on another node.
