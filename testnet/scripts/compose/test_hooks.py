@@ -37,8 +37,9 @@ def test_hooks_run_once_around_each_start_and_stop(cluster: Cluster) -> None:
     project.write({"data/busy": ""})
     expect("a failing pre_stop", project.error("compose", "stop")["code"], "hook_failed")
     project.sh("world", "rm /data/busy")
+    project.compose("pause")
     project.compose("stop", "-t", "5")
-    expect("after stop", log(), cycle * 2)
+    expect("after the stop of a paused container", log(), cycle * 2)
 
     project.define({"world": world | {"post_start": [hook("false")]}})
     expect("a failing post_start", project.error("compose", "up", "-d")["code"], "service_failed")

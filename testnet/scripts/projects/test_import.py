@@ -44,6 +44,7 @@ def test_docker_keeps_the_project_until_an_import_succeeds(cluster):
         saving = {"pre_stop": [{"command": ["touch", "/named/saved"]}]}
         project.define({"db": db | saving}, volumes={"named": None})
         hostname = under_docker("hostname").strip()
+        docker_compose(docker, project, "pause", "db")
         project.compose("import", "--copies=2")
         assert project.sh("db", "test -e /named/saved; hostname") == hostname
         assert containers(docker) == {"db": "exited unless-stopped"}

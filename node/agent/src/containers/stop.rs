@@ -71,8 +71,9 @@ impl Containers {
         container: &Container,
     ) -> Result<(), ServiceError> {
         let limit = Duration::from_millis(container.main_task().map_or(0, TaskSpec::pre_stop_ms));
+        let has_process = |state| matches!(state, TaskState::Running | TaskState::Paused);
         match &container.task {
-            Some(task) if !limit.is_zero() && task.view.state == TaskState::Running => {
+            Some(task) if !limit.is_zero() && has_process(task.view.state) => {
                 Box::pin(self.jobs.run_pre_stop(principal, &task.view, limit)).await
             }
             _ => Ok(()),

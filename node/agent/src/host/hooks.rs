@@ -41,6 +41,8 @@ impl PreStops {
         let once = async {
             let mut last = succeeded.0.lock().await;
             if last.is_none_or(|at| at.elapsed() > SAME_STOP_WITHIN) {
+                // A paused task cannot be entered, and its stop would resume it too.
+                let _ended = runtime.resume(task).await;
                 run_all(runtime, task, "pre_stop", hooks).await?;
                 *last = Some(Instant::now());
             }

@@ -278,6 +278,10 @@ async fn done(
         "pre-stop" => {
             let spec = main_task(manager, task).await?.ok_or_else(|| no_such(verb))?;
             let (agent, limit) = (&manager.agent, Duration::from_millis(spec.pre_stop_ms()));
+            // The hooks resume it, and it keeps running if they fail.
+            if !spec.pre_stop().is_empty() {
+                agent.store.held(task.clone(), false).await?;
+            }
             let ran = agent.pre_stops.run(&agent.runtime, task, spec.pre_stop(), limit).await;
             ran.map_err(|why| {
                 let hint = "try the command with `starling compose exec`; `starling compose kill` \

@@ -512,8 +512,12 @@ impl Source {
         for container in self.containers.iter().rev() {
             out.note(&format!("{}: stopping in Docker", label(container, SERVICE_LABEL)));
             if let Some(hooks) = self.hooks.get(label(container, SERVICE_LABEL))
-                && container["State"]["Status"] == "running"
+                && !hooks.pre_stop.is_empty()
+                && matches!(text(&container["State"]["Status"]), "running" | "paused")
             {
+                if container["State"]["Paused"] == true {
+                    self.post(container, "unpause", Value::Null).await?;
+                }
                 import_hooks::run(&self.docker, text(&container["Id"]), &hooks.pre_stop).await?;
             }
             self.replace_always(container, "unless-stopped").await?;
