@@ -200,9 +200,20 @@ pub(crate) async fn tell<T: Serialize>(
     path: &str,
     what: &T,
 ) -> Result<(StatusCode, Bytes), PeerError> {
+    tell_within(agent, node, path, what, ANSWER_FOR).await
+}
+
+/// Like [`tell`], with its own time limit.
+pub(crate) async fn tell_within<T: Serialize>(
+    agent: &Agent,
+    node: NodeId,
+    path: &str,
+    what: &T,
+    limit: Duration,
+) -> Result<(StatusCode, Bytes), PeerError> {
     let body = serde_json::to_vec(what).map_err(|_no_json| PeerError::Unreadable)?;
     let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
-    let response = exchange(agent, node, request, Full::new(body.into()), ANSWER_FOR).await?;
+    let response = exchange(agent, node, request, Full::new(body.into()), limit).await?;
     Ok((response.status(), whole(response, ANSWER_BYTES_MAX).await?))
 }
 

@@ -64,8 +64,10 @@ def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
     project.through("docker", "down")
     project.through("docker", "up", "-d")
     expect("a stop without the hook", project.error("compose", "stop")["code"], "other_client")
+    project.up()
+    expect("after the replacement", log(), [*cycle * 3, "post_start"])
     project.through("docker", "down")
-    expect("in the end", log(), cycle * 3)
+    expect("in the end", log(), cycle * 4)
 
 
 def test_the_log_driver_none_keeps_no_output(cluster: Cluster) -> None:

@@ -46,7 +46,7 @@ impl Containers {
             || options.signal.is_some()
         {
             // Docker's stop does not depend on a hook.
-            let _logged = self.run_pre_stop(principal, container).await;
+            let _logged = self.run_pre_stop(principal, container, None).await;
             let signal = options.signal.or(task.stop_signal_number()).unwrap_or(SIGTERM);
             let limit = options.timeout.unwrap_or(Duration::from_millis(task.stop_grace_ms));
             if !self.signal_and_wait(principal, container, signal, limit).await? {
@@ -64,17 +64,19 @@ impl Containers {
         }
     }
 
-    /// Runs its `pre_stop` hooks, which its stop then does not repeat.
+    /// Runs its `pre_stop` hooks, or those of `given`. Its stop then does not repeat them.
     pub(crate) async fn run_pre_stop(
         &self,
         principal: &Principal,
         container: &Container,
+        given: Option<&TaskSpec>,
     ) -> Result<(), ServiceError> {
-        let limit = Duration::from_millis(container.main_task().map_or(0, TaskSpec::pre_stop_ms));
+        let spec = given.or(container.main_task());
+        let limit = Duration::from_millis(spec.map_or(0, TaskSpec::pre_stop_ms));
         let has_process = |state| matches!(state, TaskState::Running | TaskState::Paused);
         match &container.task {
             Some(task) if !limit.is_zero() && has_process(task.view.state) => {
-                Box::pin(self.jobs.run_pre_stop(principal, &task.view, limit)).await
+                Box::pin(self.jobs.run_pre_stop(principal, &task.view, given, limit)).await
             }
             _ => Ok(()),
         }

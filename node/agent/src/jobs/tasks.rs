@@ -99,19 +99,23 @@ impl JobManager {
     }
 
     /// Runs the `pre_stop` hooks of a task ahead of its stop, and fails only if one of them does. A
-    /// node that cannot be asked runs them when it learns of the stop.
+    /// node that cannot be asked runs them when it learns of the stop. The hooks of `given` replace
+    /// the task's own.
     pub(crate) async fn run_pre_stop(
         &self,
         principal: &Principal,
         task: &starling_core::view::TaskView,
+        given: Option<&TaskSpec>,
         limit: Duration,
     ) -> Result<(), ServiceError> {
         let Some(spot) = self.locate(principal, task).await? else { return Ok(()) };
+        self.agent.audit(principal, "pre-stop_task", &spot.label);
         let result = if spot.node == self.agent.facts.node {
-            self.control(principal, &spot, "pre-stop", &SignalQuery::default()).await
+            let Ok(own) = spot::held(self, &spot.which).await else { return Ok(()) };
+            pre_stop(self, &own, given.cloned()).await
         } else {
             let (path, limit) = (spot.path("pre-stop"), limit + HOOK_MARGIN);
-            match peer::ask_within(&self.agent, spot.node, Method::POST, &path, limit).await {
+            match peer::tell_within(&self.agent, spot.node, &path, &given, limit).await {
                 Ok((status, body)) => decode_reply(status, &body),
                 Err(_unreachable) => return Ok(()),
             }
@@ -205,6 +209,33 @@ async fn limit(manager: &JobManager, task: &TaskId, wanted: &TaskSpec) -> Result
     set.map_err(|error| failed(&error).hint("stop the container, update it and start it"))
 }
 
+/// `POST /v1/local/tasks/{tender}/{index}/pre-stop`.
+pub(crate) async fn local_pre_stop(
+    State(manager): State<JobManager>,
+    Path((tender, index)): Path<(String, u32)>,
+    Json(given): Json<Option<TaskSpec>>,
+) -> Result<Json<()>, ServiceError> {
+    pre_stop(&manager, &spot::named(&manager, &tender, index).await?, given).await.map(Json)
+}
+
+async fn pre_stop(
+    manager: &JobManager,
+    task: &TaskId,
+    given: Option<TaskSpec>,
+) -> Result<(), ServiceError> {
+    let spec = given.or(main_task(manager, task).await?);
+    let Some(spec) = spec.filter(|spec| !spec.pre_stop().is_empty()) else { return Ok(()) };
+    let (agent, limit) = (&manager.agent, Duration::from_millis(spec.pre_stop_ms()));
+    // The hooks resume it, and it keeps running if they fail.
+    agent.store.held(task.clone(), false).await?;
+    let ran = agent.pre_stops.run(&agent.runtime, task, spec.pre_stop(), limit).await;
+    ran.map_err(|why| {
+        let hint = "try the command with `starling compose exec`; `starling compose kill` stops \
+            the service without its hooks";
+        ServiceError::conflict(Complaint::new(HOOK_FAILED, why).hint(hint))
+    })
+}
+
 async fn far(
     manager: &JobManager,
     spot: &Spot,
@@ -274,20 +305,6 @@ async fn done(
                 .signal(task, signal, whom)
                 .await
                 .map_err(|error| failed(&error))?;
-        }
-        "pre-stop" => {
-            let spec = main_task(manager, task).await?.ok_or_else(|| no_such(verb))?;
-            let (agent, limit) = (&manager.agent, Duration::from_millis(spec.pre_stop_ms()));
-            // The hooks resume it, and it keeps running if they fail.
-            if !spec.pre_stop().is_empty() {
-                agent.store.held(task.clone(), false).await?;
-            }
-            let ran = agent.pre_stops.run(&agent.runtime, task, spec.pre_stop(), limit).await;
-            ran.map_err(|why| {
-                let hint = "try the command with `starling compose exec`; `starling compose kill` \
-                    stops the service without its hooks";
-                ServiceError::conflict(Complaint::new(HOOK_FAILED, why).hint(hint))
-            })?;
         }
         // Its stop signal and grace period. The restart policy decides what follows.
         "terminate" => {

@@ -65,11 +65,20 @@ impl Operator<'_> {
         ))
     }
 
-    pub(super) async fn stop(&self, member: &Member) -> Result<(), ServiceError> {
+    /// A container that Docker Compose created stores no hooks, so it gets those of `in_file`, the
+    /// service as the project's files define it.
+    pub(super) async fn stop(
+        &self,
+        member: &Member,
+        in_file: Option<&JobSpec>,
+    ) -> Result<(), ServiceError> {
         let Some(job) = &member.job else { return Ok(()) };
+        let given = in_file
+            .filter(|_| member.docker().is_some() && !member.is_one_off())
+            .and_then(|spec| spec.groups.first()?.tasks.first());
         let hooks = member.containers.iter();
         try_join_all(
-            hooks.map(|container| self.containers.run_pre_stop(self.principal, container)),
+            hooks.map(|container| self.containers.run_pre_stop(self.principal, container, given)),
         )
         .await?;
         if self.timeout.is_some() || member.docker().is_some() {
@@ -111,7 +120,7 @@ impl Operator<'_> {
     ) -> Result<Option<JobId>, ServiceError> {
         let action = request.action;
         if matches!(action, Action::Stop | Action::Restart | Action::Down) {
-            self.stop(member).await?;
+            self.stop(member, None).await?;
         }
         match action {
             Action::Stop => {}

@@ -339,10 +339,11 @@ impl Conversion {
             let due = users
                 .iter()
                 .filter(|member| round.iter().any(|service| service == member.service()));
-            join_all(Vec::from_iter(due.map(|member| operator.stop(member))))
-                .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
+            let stops = Vec::from_iter(due.map(|member| {
+                let service = self.request.services.get(member.service());
+                operator.stop(member, service.map(|service| &service.spec))
+            }));
+            join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
         }
         let jobs = async || {
             let members = projects.members(&self.principal, &self.project, None).await?.into_iter();

@@ -107,7 +107,7 @@ impl Replacement<'_> {
                     preflight::check_successor(&self.projects.agent, spec.clone(), old).await?;
                 }
                 futures::future::try_join_all(
-                    self.members.iter().map(|member| self.operator.stop(member)),
+                    self.members.iter().map(|member| self.operator.stop(member, Some(&spec))),
                 )
                 .await?;
                 Some(match old.filter(|old| keeps_layer || old.spec.has_anonymous_volumes()) {
@@ -157,7 +157,7 @@ impl Replacement<'_> {
             )
         })?;
         for member in surplus {
-            self.operator.stop(member).await?;
+            self.operator.stop(member, Some(spec)).await?;
         }
         let mut started = Vec::new();
         for member in kept {

@@ -102,6 +102,10 @@ pub fn local_routes(service: &Service) -> Router<Service> {
             "/v1/local/tasks/{tender}/{index}/limits",
             post(tasks::local_limits).with_state(jobs.clone()),
         )
+        .route(
+            "/v1/local/tasks/{tender}/{index}/pre-stop",
+            post(tasks::local_pre_stop).with_state(jobs.clone()),
+        )
         .route(host_ports::PATH, post(host_ports::local))
         .merge(manage::local_routes().with_state(images.clone()))
         .merge(chunks::local_routes().with_state(images.clone()))
