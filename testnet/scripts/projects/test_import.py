@@ -42,12 +42,17 @@ def test_docker_keeps_the_project_until_an_import_succeeds(cluster):
         # The next import must copy the data again.
         under_docker(f"echo after | tee -a {' '.join(FILES)}")
         saving = {"pre_stop": [{"command": ["touch", "/named/saved"]}]}
-        project.define({"db": db | saving}, volumes={"named": None})
+        side = service(
+            image="rare", restart="always", network_mode="service:db", pull_policy="never"
+        )
+        project.define({"db": db | saving, "side": side}, volumes={"named": None})
+        docker_compose(docker, project, "up", "-d", "--no-recreate")
         hostname = under_docker("hostname").strip()
         docker_compose(docker, project, "pause", "db")
         project.compose("import", "--copies=2")
         assert project.sh("db", "test -e /named/saved; hostname") == hostname
-        assert containers(docker) == {"db": "exited unless-stopped"}
+        assert project.sh("side", "hostname") == hostname
+        assert containers(docker) == dict.fromkeys(["db", "side"], "exited unless-stopped")
         assert contents(project, "db", FILES) == dict.fromkeys(FILES, "before after")
         assert project.sh("db", f"stat -c %U {' '.join(FILES)}").split() == ["app"] * len(FILES)
         wait_for_verdict(cluster.first, project, survives=True)

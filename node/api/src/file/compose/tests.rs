@@ -336,12 +336,14 @@ fn an_imported_host_name_goes_only_to_a_single_container_without_one() {
         ("", Some("0123456789ab")),
         ("hostname: own", Some("own")),
         ("network_mode: host", None),
+        ("network_mode: 'service:vpn'", Some("0123456789ab")),
         ("deploy: {replicas: 2}", None),
     ] {
-        let text = format!("services: {{web: {{image: a, {service}}}}}");
+        let text = format!("services: {{vpn: {{image: a}}, web: {{image: a, {service}}}}}");
         let project = load(&[("compose.yaml", &text)]).expect("valid");
         let stack = project.translate(&site).expect("translates");
-        let container = stack.jobs[0].spec.groups[0].tasks[0].run.container().expect("a container");
+        let web = stack.jobs.iter().find(|job| job.service == "web").expect("a job");
+        let container = web.spec.groups[0].tasks[0].run.container().expect("a container");
         assert_eq!(container.hostname.as_deref(), expected, "{service}");
     }
 }

@@ -103,7 +103,7 @@ impl StackJob {
         let Some(container) = task.and_then(|task| task.run.container()) else { return false };
         let has_name = container.hostname.is_some()
             || container.has_trust(Trust::HostUts)
-            || matches!(container.network, NetworkSpec::Host | NetworkSpec::Job(_));
+            || matches!(container.network, NetworkSpec::Host);
         if is_single && !has_name {
             self.set_hostname(Some(name));
         }
