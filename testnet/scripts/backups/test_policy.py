@@ -9,7 +9,7 @@ import pytest
 
 from ..common import wait_until
 from ..common.hosts import power_off_together
-from ..compose.steps import cut_power
+from ..compose.steps import cut_power, error_of
 from ..data.steps import on
 from ..volumes.steps import expect_running, start_service
 from ..volumes.tree import MIB
@@ -59,6 +59,8 @@ def test_configure_keeps_what_it_does_not_name(cluster):
     before = n1.read("backups/settings")
     n1.cli("backup", "configure", repository.url, "--schedule=@yearly", "--keep-daily=2")
     n2.cli("backup", "configure", "--exclude=c", "--include=a")
+    mistyped = n2.cli("--json", "backup", "configure", "--keep-last=1", "--include=d", check=False)
+    assert error_of(mistyped)["code"] == "not_excluded"
     keep = {"last": 30, "daily": 2, "weekly": 0, "monthly": 12}
     changes = {"schedule": "@yearly", "keep": keep, "exclude": ["b", "c"]}
     assert n2.read("backups/settings") == before | changes

@@ -244,10 +244,30 @@ impl ConfigureArgs {
             Err(error) if error.code() == Some("no_repository") => Vec::new(),
             answer => answer?.parse::<BackupSettingsView>()?.exclude,
         };
-        let mut all = BTreeSet::from_iter(old.into_iter().chain(self.exclude.clone()));
-        all.retain(|name| self.include.iter().all(|other| Path::new(name) != Path::new(other)));
-        Ok(Some(Vec::from_iter(all)))
+        let all = old.into_iter().chain(self.exclude.clone()).collect();
+        Ok(Some(without_included(all, &self.include)?))
     }
+}
+
+/// Fails if a name in `included` undoes no exclusion.
+fn without_included(
+    mut excluded: BTreeSet<String>,
+    included: &[String],
+) -> Result<Vec<String>, Complaint> {
+    let is_same = |one: &str, other: &str| Path::new(one) == Path::new(other);
+    if let Some(name) = included.iter().find(|name| !excluded.iter().any(|own| is_same(own, name)))
+    {
+        let why = if excluded.is_empty() {
+            "there are no exclusions".to_owned()
+        } else {
+            format!("the exclusions are {}", Vec::from_iter(excluded).join(", "))
+        };
+        return Err(Complaint::new("not_excluded", format!("{name} is not excluded"))
+            .because(why)
+            .hint("--include only undoes an earlier --exclude; no setting was changed"));
+    }
+    excluded.retain(|own| !included.iter().any(|name| is_same(own, name)));
+    Ok(Vec::from_iter(excluded))
 }
 
 pub(crate) async fn run(
@@ -440,5 +460,22 @@ fn list(answer: &Answer, out: Output) -> Result<(), Failed> {
         Format::Json => out.json(answer.bytes()),
         Format::Quiet => items.iter().try_for_each(|backup| out.line(&backup.id)),
         Format::Human => out.table(&table.without_empty("NOTES")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn include_undoes_only_an_existing_exclusion() {
+        let include = |name: &str| {
+            without_included(["/srv/a", "cache"].map(str::to_owned).into(), &[name.to_owned()]).ok()
+        };
+        assert_eq!(include("cache"), Some(vec!["/srv/a".to_owned()]));
+        assert_eq!(include("/srv/a/"), Some(vec!["cache".to_owned()]));
+        for unknown in ["cach", "/srv", "/srv/a/b", ""] {
+            assert_eq!(include(unknown), None, "{unknown}");
+        }
     }
 }
