@@ -245,6 +245,9 @@ pub struct Why {
     /// The last call that placed something of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placed: Option<Placed>,
+    /// Why no reachable node may start the runs of a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule_obstacle: Option<String>,
 }
 
 /// Who bid what.

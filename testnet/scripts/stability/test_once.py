@@ -63,6 +63,8 @@ def test_partition_repeats_nothing(cluster):
         connected = runs(n1, "tick")
         wait_until("the majority's runs", lambda: len(runs(n1, "tick") - connected) >= 2)
         assert hosts(1001, 1003, 1005) == [1, 1, 1]
+        assert "no run starts: too few nodes" in n3.cli("why", "tick").stdout
+        assert "no run starts" not in n1.cli("why", "tick").stdout
         both = runs(n1, "tick") | runs(n3, "tick")
         assert len(both) == len({name for name, _ in both})
     wait_for_members(cluster.hosts)

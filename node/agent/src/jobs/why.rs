@@ -98,5 +98,6 @@ fn known_here(core: &Core, now: Moment, job: &JobId) -> Option<Why> {
         unknown: Vec::new(),
         witnesses: core.witness_names(job),
         placed,
+        schedule_obstacle: core.schedule_obstacle(job),
     })
 }

@@ -374,6 +374,11 @@ impl Core {
         self.view().opinion_on(now, job)
     }
 
+    /// Why no reachable node may start the runs of a schedule.
+    pub fn schedule_obstacle(&self, job: &JobId) -> Option<String> {
+        self.view().schedule_obstacle(job)
+    }
+
     /// The tasks of one job: open slots, live claims and, if `all`, outcomes too.
     pub fn task_views(&self, job: &JobId, all: Ended) -> Vec<TaskView> {
         self.view().task_views(job, all)

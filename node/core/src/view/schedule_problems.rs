@@ -42,12 +42,23 @@ impl View<'_> {
         )
     }
 
+    /// Why no reachable node may start the runs of a schedule.
+    pub(crate) fn schedule_obstacle(self, job: &JobId) -> Option<String> {
+        let cluster = self.cluster;
+        let (_, spec) = cluster.state().spec_of(job)?;
+        let is_scheduled = spec.schedule.as_ref().is_some_and(|schedule| !schedule.is_never());
+        if !is_scheduled || !cluster.state().job(job)?.is_live() {
+            return None;
+        }
+        let no_side = || once::lacks_side(cluster).filter(|_| once::needs_side(spec));
+        placer::lacks_placer(cluster, job).or_else(no_side)
+    }
+
     fn why_missed(self, job: &JobId, spec: &JobSpec) -> (String, String) {
         let cluster = self.cluster;
-        let no_side = || once::lacks_side(cluster).filter(|_| once::needs_side(spec));
         let active =
             cron::runs_of(cluster, job).filter(|(_, run)| !job_status::is_over(cluster, run));
-        if let Some(why) = placer::lacks_placer(cluster, job).or_else(no_side) {
+        if let Some(why) = self.schedule_obstacle(job) {
             let (why, hint) = why.split_once("; ").unwrap_or((&why, "see `starling status`"));
             (why.to_owned(), hint.to_owned())
         } else if let Some((_, run)) =

@@ -28,6 +28,9 @@ pub(crate) async fn run(job: &str, client: &mut Client, out: Output) -> Result<u
     }
     let why: Why = answer.parse()?;
     out.line(&headline(&why))?;
+    if let Some(obstacle) = &why.schedule_obstacle {
+        out.line(&format!("no run starts: {obstacle}"))?;
+    }
     let tasks = tasks(&why);
     if !tasks.is_empty() {
         out.table(&tasks)?;

@@ -242,6 +242,8 @@ fn a_site_that_asks_for_it_runs_its_schedule_alone() {
         cluster.dead.extend([1, 2]);
         cluster.run(80_000);
         assert_eq!((cluster.tasks.len(), missed(&cluster).len()), (tasks, 1 - tasks));
+        let obstacle = cluster.cores[0].schedule_obstacle(&job());
+        assert_eq!(obstacle.is_some_and(|why| why.starts_with("too few nodes")), tasks == 0);
     }
 }
 
