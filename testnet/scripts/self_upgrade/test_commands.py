@@ -60,6 +60,8 @@ def test_node_refuses_until_it_has_the_key(cluster, releases):
     wait_for_problem(n1, "upgrade_failed", n3.name, TIMEOUT)
     expect_build([n3], releases.old)
     assert list(n3.path(n3.data / "releases").glob(f"*{releases.new.commit}")) == []
+    batch = cluster.write("once", {"job.toml": "[once]\nexec = true\ncommand = ['true']"})
+    assert "until all nodes run one build" in n1.cli("plan", batch / "job.toml").stdout
     expect_working(cluster)
     n3.flags.pop()
     n3.cli("up", f"--release-key={releases.public_key}")

@@ -19,7 +19,6 @@ use hyper::StatusCode;
 use starling_api::access::Role;
 use starling_api::forecast::{Forecast, Proposal, Successors};
 use starling_core::Core;
-use starling_core::promise::Promise;
 use starling_core::view::{NodeView, Question};
 
 use super::{JobManager, host_paths, take};
@@ -80,9 +79,8 @@ pub(crate) async fn predict(
         .store
         .look(move |core, now| {
             let before = core.state().spec_of(&job).map(|(_, spec)| spec.clone());
-            let settings = core.state().cluster_settings();
             (
-                core.vetted(&job, &wanted).map(|spec| Promise::of(&spec, &settings)),
+                core.vetted(&job, &wanted).map(|spec| core.promise(&spec)),
                 before,
                 core.node_views(now.moment),
             )

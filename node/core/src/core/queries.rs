@@ -22,6 +22,7 @@ use super::Core;
 use crate::cluster::verdicts::Judged;
 use crate::effect::Reply;
 use crate::jobs::cron;
+use crate::policy::promise::Promise;
 use crate::policy::rollout::rollback;
 use crate::policy::volumes::host_paths;
 use crate::policy::{admission, job_status, quota};
@@ -91,6 +92,17 @@ impl Core {
     /// What a job would be as it is written, or why it cannot be so, whoever has room for it.
     pub fn vetted(&self, job: &JobId, spec: &JobSpec) -> Result<JobSpec, Reply> {
         admission::vetted(self.view(), job, spec)
+    }
+
+    /// What a job may count on with the present members.
+    pub fn promise(&self, spec: &JobSpec) -> Promise {
+        let settings = self.state().cluster_settings();
+        let promise = Promise::of(spec, &settings);
+        if self.view().has_mixed_builds() {
+            promise.among_mixed_builds(spec, &settings)
+        } else {
+            promise
+        }
     }
 
     /// Whether nothing of a job is wanted any more: all slots of a batch have ended, or it was

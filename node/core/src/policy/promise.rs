@@ -105,6 +105,17 @@ impl Promise {
         }
     }
 
+    /// The promise while members run different builds. An older one may replace work that was
+    /// declared once, and its card does not show whether it would.
+    pub(crate) fn among_mixed_builds(self, spec: &JobSpec, settings: &ClusterSettings) -> Self {
+        let is_pinned = spec.groups.iter().all(|group| group.pinned_node().is_some());
+        if is_pinned || !spec.is_declared_once() {
+            return self;
+        }
+        let replaced = Self::of(&JobSpec { heals: true, ..spec.clone() }, settings);
+        Self { overlap_ms: replaced.overlap_ms, unready_ms: replaced.unready_ms, ..self }
+    }
+
     fn longer_gaps(&self, spec: &JobSpec) -> String {
         let after_down = u64::try_from((AWAY_MAX + MOVED_WITHIN).as_millis()).ok();
         let cases = [
@@ -150,10 +161,12 @@ impl Promise {
             None => "its replicas wait until it is back or removed".to_owned(),
             Some(gap) => format!("{what} elsewhere within {} s", seconds(gap)),
         };
+        // Only an older build replaces a task that is awaited.
+        let until = if self.gap_ms.is_none() { "until all nodes run one build, " } else { "" };
         let split = match self.overlap_ms {
             None => "no task ever runs twice".to_owned(),
             Some(overlap) => format!(
-                "a task may run twice during a network partition, and up to {} s longer",
+                "{until}a task may run twice during a network partition, and up to {} s longer",
                 seconds(overlap)
             ),
         };

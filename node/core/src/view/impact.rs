@@ -163,6 +163,13 @@ impl<'a> View<'a> {
         all
     }
 
+    /// Whether a member runs another build, which may be one that awaits no task.
+    pub(crate) fn has_mixed_builds(self) -> bool {
+        let own = &self.cluster.card().commit;
+        let mut members = self.cluster.state().nodes();
+        members.any(|(node, card)| *node != self.cluster.me() && card.commit != *own)
+    }
+
     /// In the order of their placement. A job without tasks yet has one on the node if it can.
     fn tasks_at_risk(self, node: NodeId, planned: &'a Planned) -> Vec<Task<'a>> {
         let (cluster, state, mut all) = (self.cluster, self.cluster.state(), Vec::new());
@@ -339,13 +346,16 @@ impl<'a> Loss<'a> {
         if once::is_awaited(self.view.cluster, task.spec)
             && !task.group.volumes().any(is_planned_copy)
         {
-            return Err(Obstacle::new(
-                "it waits for its node, so that it never runs twice",
-                task.fix(match task.spec.kind {
-                    JobKind::Batch => "run it with --rerun on-loss",
-                    JobKind::Service => "run it with `docker service create`",
-                }),
-            ));
+            let reason = if self.view.has_mixed_builds() {
+                "it waits for its node, but may run twice until all nodes run one build"
+            } else {
+                "it waits for its node, so that it never runs twice"
+            };
+            let fix = match task.spec.kind {
+                JobKind::Batch => "run it with --rerun on-loss",
+                JobKind::Service => "run it with `docker service create`",
+            };
+            return Err(Obstacle::new(reason, task.fix(fix)));
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use gossip_core::spec::{CONTAINER_LABEL, FAILOVER_LABEL, OnLoss, PROJECT_LABEL, SERVICE_LABEL};
 
 use crate::core::tests::*;
+use crate::view::impact::Planned;
 
 fn batch() -> JobSpec {
     let mut spec = JobSpec { kind: JobKind::Batch, ..spec(100) };
@@ -52,6 +53,29 @@ fn only_a_task_that_was_declared_once_is_awaited() {
         let mut cluster = Cluster::new(&[1000; 3]);
         lose_task(&mut cluster, spec);
         assert_eq!(cluster.places().len(), running, "{case}");
+    }
+}
+
+#[test]
+fn no_verdict_rules_out_a_second_task_while_builds_differ() {
+    for is_mixed in [false, true] {
+        let mut cluster = Cluster::new(&[1000; 3]);
+        cluster.run(2000);
+        if is_mixed {
+            cluster.cores[0].cluster.card_mut().commit = Some("other".to_owned());
+        }
+        let (core, service) = (&cluster.cores[0], compose_service(&cluster));
+        for spec in [batch(), service.clone()] {
+            let told = core.promise(&spec).say(&spec);
+            assert_eq!(told.contains("no task ever runs twice"), !is_mixed, "{told}");
+            assert_eq!(told.contains("until all nodes run one build"), is_mixed, "{told}");
+        }
+        let waiting = JobSpec { on_loss: OnLoss::Wait, ..service.clone() };
+        assert_eq!(core.promise(&waiting).overlap_ms, None);
+        let planned = Planned { specs: vec![service], ..Planned::default() };
+        let impact = core.impact(cluster.logs[1].node, &planned);
+        let reason = impact[0].reason.as_deref().expect("a reason");
+        assert_eq!(reason.contains("may run twice"), is_mixed, "{reason}");
     }
 }
 
