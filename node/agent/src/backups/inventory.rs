@@ -16,8 +16,9 @@ use serde::de::value::{Error, StrDeserializer};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::image_types::ImageList;
 use starling_api::text::argument;
-use starling_api::volumes::{CopyRole, VolumeView};
+use starling_api::volumes::CopyRole;
 
+use starling_core::view::volume_views::CopyUse;
 use starling_core::view::{Ended, JobState};
 
 use super::manifest::{Content, EXCLUDED, FORMAT, Item, Job, Manifest, Node, Outcome, Source};
@@ -129,22 +130,6 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
     (manifest, state.objects().filter_map(|object| StoredValue::of(core, object)).collect())
 }
 
-/// Whether a task on `node` writes the volume, although the node has no current copy.
-fn writes_diverged(reader: Reader<'_>, jobs: &[Job], volume: &VolumeView, node: NodeId) -> bool {
-    let writes = |Job { spec, last, .. }: &Job| {
-        let mut names = spec.groups.iter().flat_map(GroupSpec::volumes);
-        let runs_there = || {
-            reader.core.task_views(last, Ended::Hidden).iter().any(|task| task.node == Some(node))
-        };
-        spec.namespace == volume.namespace
-            && names.any(|mount| mount == (volume.name.as_str(), true))
-            && runs_there()
-    };
-    volume.replication.is_none()
-        && !volume.copies.iter().any(|copy| copy.node_id == node && copy.is_needed())
-        && jobs.iter().any(writes)
-}
-
 fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest, excluded: &[String]) {
     let (core, moved) = (reader.core, crate::store::layouts::moved_volumes(reader));
     let unlisted = core.state().nodes().filter(|(_, card)| card.level < gossip_core::fact::OBJECTS);
@@ -192,7 +177,7 @@ fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest, excluded: &[String])
                 let name = volume.reference();
                 let what = format!("the diverged copy of volume {name} on {}", view.node);
                 if !is_excluded(excluded, &name)
-                    && writes_diverged(reader, &manifest.jobs, &volume, view.node_id)
+                    && volume.diverged_use(core.state(), view) == Some(CopyUse::Write)
                 {
                     manifest.failures.push(format!(
                         "{what}: a task writes it; stop that job, and save the copy with `starling volume export {name} --node {}`",

@@ -78,12 +78,8 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
             );
             all.push(of(Code::VolumeSplit, warning));
         }
-        let is_in_use = |copy: &&CopyView| {
-            copy.state == CopyRole::Diverged
-                && volume.replication.is_none()
-                && !volume.copies.iter().any(|own| own.node_id == copy.node_id && own.is_needed())
-                && core.is_volume_used_on((&volume.namespace, &volume.name), copy.node_id)
-        };
+        let is_in_use =
+            |copy: &&CopyView| copy.reachable && volume.diverged_use(core.state(), copy).is_some();
         for CopyView { node, .. } in volume.copies.iter().filter(is_in_use) {
             let warning = format!(
                 "a task on {node} uses a diverged copy of volume {name}, which other tasks and \

@@ -187,12 +187,6 @@ impl Core {
         self.cluster.members()
     }
 
-    /// Whether a task on a reachable node mounts the volume.
-    pub fn is_volume_used_on(&self, (namespace, name): (&str, &str), node: NodeId) -> bool {
-        let volume = crate::policy::volumes::copies::Volume::find(&self.cluster, namespace, name);
-        volume.users_on(node).next().is_some()
-    }
-
     /// Whether this node came from a backup, and has yet to be taken in.
     pub fn is_restored(&self) -> bool {
         self.cluster.is_restored()

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, Object, ObjectName};
-use gossip_core::spec::{DEFAULT_NAMESPACE, reference};
+use gossip_core::spec::{DEFAULT_NAMESPACE, GroupSpec, reference};
+use gossip_core::state::State;
 use gossip_core::volume::{self, CopyState, VolumeSettings};
 use serde::{Deserialize, Serialize};
 
@@ -75,9 +76,31 @@ pub enum CopyRole {
     Missing,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyUse {
+    Read,
+    Write,
+}
+
 impl VolumeView {
     pub fn reference(&self) -> String {
         reference(&self.namespace, &self.name)
+    }
+
+    /// How tasks use a diverged copy, which they do where their node has no current one. For an
+    /// unreachable node, this is its last known use.
+    pub fn diverged_use(&self, state: &State, copy: &CopyView) -> Option<CopyUse> {
+        let has_current =
+            self.copies.iter().any(|own| own.node_id == copy.node_id && own.is_needed());
+        if copy.state != CopyRole::Diverged || self.replication.is_some() || has_current {
+            return None;
+        }
+        let groups = state.held_by(&copy.node_id).filter_map(|claim| {
+            let spec = state.spec(&claim.generation.spec)?;
+            spec.group(&claim.slot.group).filter(|_| spec.namespace == self.namespace)
+        });
+        let mounts = groups.flat_map(GroupSpec::volumes).filter(|(name, _)| *name == self.name);
+        mounts.map(|(_, is_written)| if is_written { CopyUse::Write } else { CopyUse::Read }).max()
     }
 }
 
