@@ -4,8 +4,11 @@ import json
 import stat
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from ..common import wait_until
+from ..frameworks import messages
+from ..frameworks.framework import Raw
 from ..frameworks.wire import Reply, bearer, request
 from ..kubernetes.kubectl import IDLE, IMAGE, template, workload
 from .lab import Lab, connect, expect_error, expect_success, read_reply, request_head
@@ -25,6 +28,13 @@ def read_native(lab: Lab, token: str, path: str) -> Reply:
     return lab.api(token, f"GET /v1/{path}")
 
 
+def call_docker(lab: Lab, mounted: Path, route: str, body: object = None) -> str:
+    data = b"" if body is None else json.dumps(body).encode()
+    with connect(lab.first, mounted) as connection:
+        connection.sendall(request_head(route, {"Content-Length": str(len(data))}) + data)
+        return expect_success(route, read_reply(connection)).text
+
+
 def test_compose_service(lab: Lab) -> None:
     service = {
         "image": IMAGE,
@@ -42,9 +52,7 @@ def test_compose_service(lab: Lab) -> None:
     expect_redacted(lab, partial(read_native, lab), *paths)
 
     def read_docker(path: str) -> str:
-        with connect(lab.first, mounted) as connection:
-            connection.sendall(request_head(f"GET {path}", {}))
-            return expect_success(path, read_reply(connection)).text
+        return call_docker(lab, mounted, f"GET {path}")
 
     mounted = lab.docker_socket("default", "viewer")
     inspected = read_docker("/containers/shop-db.1/json")
@@ -110,3 +118,32 @@ def test_marathon_app(lab: Lab) -> None:
 
     job = {"name": "copy", "image": IMAGE, "env": ["WORD=<redacted>"]}
     expect_error("a placeholder", lab.api(lab.admin_token, "POST /v1/jobs", job), 422, "bad_job")
+
+
+def test_swarm_service(lab: Lab) -> None:
+    viewer, deployer = (lab.docker_socket("default", role) for role in ("viewer", "deployer"))
+    container = {"Image": IMAGE, "Command": ["sh", "-c", SCRIPT], "Env": [f"WORD={PASSWORD}"]}
+    spec = {"Name": "swarm", "TaskTemplate": {"ContainerSpec": container}}
+    call_docker(lab, deployer, "POST /services/create", spec)
+    lab.wait_until_running("swarm")
+    for route in ("GET /services", "GET /services/swarm", "GET /tasks"):
+        assert PASSWORD in call_docker(lab, deployer, route), route
+        shown = call_docker(lab, viewer, route)
+        assert "WORD=" in shown and PASSWORD not in shown, route
+
+
+def test_mesos_task(lab: Lab) -> None:
+    options = {"parameter": [{"key": "password", "value": PASSWORD}]}
+    source = {"type": "DOCKER_VOLUME", "docker_volume": {"name": "nas", "driver_options": options}}
+    container = messages.docker(IMAGE, parameters=[{"key": "env", "value": f"WORD={PASSWORD}"}])
+    container["volumes"] = [{"container_path": "/data", "mode": "RW", "source": source}]
+    framework = Raw(lab, lab.first)
+    offer = framework.offer(lab.first, lambda offer: messages.amount(offer, "cpus") > 1)
+    task = messages.task("secretive", SCRIPT, container=container)
+    framework.accept(offer, messages.launch(offer, task))
+    framework.status("secretive", "TASK_RUNNING")
+
+    def read(token: str, path: str) -> Reply:
+        return request(lab.first.mesos, "GET", path, None, bearer(token))
+
+    expect_redacted(lab, read, "/state", "/frameworks", "/tasks", "/slave(1)/state")

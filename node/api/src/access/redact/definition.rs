@@ -60,7 +60,9 @@ fn field(name: &str, value: &mut Value) {
             }
         }
         ("env", Value::Object(all)) => all.values_mut().for_each(|value| texts(value, hide)),
-        ("env" | "httpheaders" | "parameters", Value::Array(all)) => all.iter_mut().for_each(pair),
+        ("env" | "httpheaders" | "parameter" | "parameters", Value::Array(all)) => {
+            all.iter_mut().for_each(pair)
+        }
         ("command" | "entrypoint" | "test", Value::Array(all)) => words(all, command),
         ("cmd" | "args", Value::Array(all)) => words(all, arguments),
         ("command" | "entrypoint" | "cmd" | "created_by", Value::String(line)) => {

@@ -71,6 +71,7 @@ fn definitions_lose_their_values() {
         json!({ "cmd": "kept hunter2", "healthChecks": [{ "command": { "value": "hunter2" } }] }),
         json!({ "fetch": [{ "uri": "https://ann:a/?hunter2@kept/file?sig=hunter2" }] }),
         json!({ "docker": { "parameters": [{ "key": "kept", "value": "WORD=hunter2" }] } }),
+        json!({ "driver_options": { "parameter": [{ "key": "kept", "value": "hunter2" }] } }),
         json!({ "httpGet": { "httpHeaders": [{ "name": "kept", "value": "hunter2" }] } }),
         json!({ "mountOptions": ["kept", "password=hunter2"] }),
         json!({ "metadata": { "annotations": { "last-applied": pod.to_string() } } }),
