@@ -11,7 +11,7 @@ from ..cluster import ALL_CLIENTS
 from ..common import wait_until
 from ..common.hosts import Host, partitioned, wait_for_members
 from ..compose.steps import Project, error_of
-from ..kubernetes.kubectl import manifest, stays, template, workload
+from ..kubernetes.kubectl import manifest, pod, stays, template, workload
 from ..operations.steps import on, wait_for_no_problem, wait_for_problem
 from ..volumes.steps import BUSYBOX, eventually
 from .steps import idle, is_lost, placing_on, sleepers, submit, wait_until_running
@@ -34,6 +34,7 @@ def runs(host, schedule):
 
 def test_partition_repeats_nothing(cluster):
     n1, _, n3 = cluster.hosts
+    kubectl = cluster.kubectl(n1)
     submit(n1, "hung", idle(1000), "--cron=* * * * * *", *on(n1))
 
     def sleeper(number, **keys):
@@ -47,6 +48,15 @@ def test_partition_repeats_nothing(cluster):
         for job, number, flags in (("once", 1003, []), ("again", 1004, ["--rerun=on-loss"])):
             submit(n1, job, idle(number), *flags)
             wait_until_running(cluster, job, n3)
+        bare = pod(
+            "bare",
+            idle(1006),
+            {"image": BUSYBOX},
+            restartPolicy="Always",
+            terminationGracePeriodSeconds=0,
+        )
+        kubectl.apply(bare)
+        wait_until_running(cluster, "bare", n3)
     submit(n1, "tick", "true", "--cron=*/3 * * * * *")
     wait_until("a run", lambda: runs(n3, "tick"))
 
@@ -62,7 +72,7 @@ def test_partition_repeats_nothing(cluster):
             submit(host, job, f"touch /data/{job}; {idle(1005)}", "--ack=local", "-v=photos:/data")
         connected = runs(n1, "tick")
         wait_until("the majority's runs", lambda: len(runs(n1, "tick") - connected) >= 2)
-        assert hosts(1001, 1003, 1005) == [1, 1, 1]
+        assert hosts(1001, 1003, 1005, 1006) == [1, 1, 1, 1]
         assert "no run starts: too few nodes" in n3.cli("why", "tick").stdout
         assert "no run starts" not in n1.cli("why", "tick").stdout
         both = runs(n1, "tick") | runs(n3, "tick")

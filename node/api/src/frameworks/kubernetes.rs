@@ -33,6 +33,8 @@ pub use super::json::{entries, items};
 
 /// The annotation of a pod that names its task.
 pub const TASK_ANNOTATION: &str = "starling/task";
+/// Marks a Pod whose controller is in another cluster, and does not learn that its node is lost.
+pub const HEALS_ANNOTATION: &str = "starling/heals";
 /// Marks a Job that had completed before its cluster was restored from a backup.
 pub const COMPLETIONS_ANNOTATION: &str = "starling/restored-completions";
 const MANIFESTS_MAX: usize = 1000;

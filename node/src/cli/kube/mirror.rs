@@ -9,7 +9,9 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use starling_api::deploy::{ApplyReport, ApplyRequest};
-use starling_api::frameworks::kubernetes::{Resource, TASK_ANNOTATION, entries, items, meta};
+use starling_api::frameworks::kubernetes::{
+    HEALS_ANNOTATION, Resource, TASK_ANNOTATION, entries, items, meta,
+};
 use starling_api::types::Complaint;
 use tokio::time::Instant;
 
@@ -298,7 +300,12 @@ impl Mirror {
                 )
                 .into());
             }
-            let annotations = json!({ NODE: self.node, ORIGINAL: meta(object, "uid") });
+            let mut annotations = json!({ NODE: self.node, ORIGINAL: meta(object, "uid") });
+            let has_controller = items(&object["metadata"]["ownerReferences"])
+                .any(|owner| owner["controller"] == true);
+            if *resource == Resource::Pod && has_controller {
+                annotations[HEALS_ANNOTATION] = "true".into();
+            }
             object["metadata"] = json!({
                 "name": meta(object, "name"),
                 "namespace": namespace,

@@ -3,7 +3,7 @@
 use super::pod::released;
 use gossip_core::container::{Pull, ReplicaField};
 use gossip_core::moment::WallTime;
-use gossip_core::spec::JobKind;
+use gossip_core::spec::{JobKind, OnLoss};
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
@@ -203,4 +203,28 @@ fn only_the_tag_latest_without_a_policy_is_checked_at_its_registry() {
     let (mut unchanged, stored) = (with("nginx", None), with("nginx", Some("IfNotPresent")));
     machinery::defaults::keep_pull_policies(&mut unchanged, &stored);
     assert_eq!(unchanged, stored);
+}
+
+#[test]
+fn a_bare_pod_waits_for_its_node_unless_its_claim_decides() {
+    let on_loss = |patch: &Value| {
+        let mut pod = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": { "name": "once" },
+            "spec": { "containers": [{ "name": "main", "image": "app:1" }] },
+        });
+        json_patch::merge(&mut pod, patch);
+        job(&pod, &[]).expect("valid").spec.on_loss
+    };
+    let claim = json!({ "name": "data", "persistentVolumeClaim": { "claimName": "data" } });
+    for (patch, expected) in [
+        (json!({}), OnLoss::Wait),
+        (json!({ "spec": { "restartPolicy": "OnFailure" } }), OnLoss::Wait),
+        (json!({ "spec": { "volumes": [claim] } }), OnLoss::Replace),
+        (json!({ "metadata": { "annotations": { HEALS_ANNOTATION: "true" } } }), OnLoss::Replace),
+    ] {
+        assert_eq!(on_loss(&patch), expected, "{patch}");
+    }
+    assert_eq!(job(&web(), &[]).expect("valid").spec.on_loss, OnLoss::Replace);
 }

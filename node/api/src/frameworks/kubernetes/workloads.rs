@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::notes::Notes;
 use super::pod::{self, Translation};
-use super::{Resource, UID_LABEL, items, labels, meta, shortened, stateful};
+use super::{HEALS_ANNOTATION, Resource, UID_LABEL, items, labels, meta, shortened, stateful};
 use crate::frameworks::json::{Bad, Field};
 
 /// The label that `kubectl logs job/NAME` selects by.
@@ -87,7 +87,7 @@ pub fn translate(resource: Resource, object: &Value, others: &[&Value]) -> Resul
         }
         _ => {
             // Two pods must not have one identity. The rules for volumes already ensure that.
-            if stateful::owner_of(object).is_some()
+            if object["metadata"]["annotations"][HEALS_ANNOTATION] != "true"
                 && items(&spec.value["volumes"])
                     .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
                     .all(|claim| it.export_of(claim).is_some())
