@@ -92,6 +92,8 @@ pub struct DeleteOptions {
     pub orphans: bool,
     /// Whether a pod loses its grace period.
     pub kills: bool,
+    /// Whether a pod is gone without the confirmation of an unreachable node.
+    pub is_forced: bool,
 }
 
 /// The result of a write.

@@ -7,7 +7,7 @@
 mod addresses;
 pub(crate) mod admission;
 pub(crate) mod commit;
-mod deleted;
+pub(crate) mod deleted;
 mod documents;
 mod history;
 pub(crate) mod layouts;

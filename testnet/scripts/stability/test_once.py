@@ -33,7 +33,7 @@ def runs(host, schedule):
 
 
 def test_partition_repeats_nothing(cluster):
-    n1, _, n3 = cluster.hosts
+    n1, n2, n3 = cluster.hosts
     kubectl = cluster.kubectl(n1)
     submit(n1, "hung", idle(1000), "--cron=* * * * * *", *on(n1))
 
@@ -77,6 +77,11 @@ def test_partition_repeats_nothing(cluster):
         assert "no run starts" not in n1.cli("why", "tick").stdout
         both = runs(n1, "tick") | runs(n3, "tick")
         assert len(both) == len({name for name, _ in both})
+
+        assert "n3 is unreachable" in kubectl.run("delete", "pod/bare", "--wait=false").stderr
+        assert [row["STATUS"] for row in kubectl.table("pods")] == ["Terminating"]
+        kubectl("delete", "pod/bare", "--force")
+        eventually("the forced deletion", lambda: cluster.kubectl(n2).names("pods"), [])
     wait_for_members(cluster.hosts)
     eventually(
         "the files of one volume",

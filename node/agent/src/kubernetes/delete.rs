@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_core::id::JobId;
-use gossip_core::object::ObjectName;
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::pod::budget::Budget;
 use gossip_core::spec::JobKind;
 use serde_json::{Value, json};
@@ -31,6 +31,7 @@ use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::owners;
 use crate::objects::keyed::bundle_of;
+use crate::store::deleted::{FORCED_PREFIX, forced_deletion};
 use crate::store::{Commit, Reader};
 use crate::usage::{Ignoring, Item, Usage};
 
@@ -122,6 +123,41 @@ fn with_dependents(reader: Reader<'_>, mut all: Vec<Arc<Document>>) -> Vec<Arc<D
     }
 }
 
+/// Records the forced deletion of a pod that is still listed, and drops the records of ended jobs.
+fn stage_forced(reader: Reader<'_>, pod: &Value) -> Result<Commit, ServiceError> {
+    let (state, mut commit) = (reader.core.state(), Commit::default());
+    let namespace = meta(pod, "namespace");
+    let is_listed = |placement: &str| {
+        reader.deleted.iter().any(|(job, _)| placement.starts_with(&job.to_string()))
+    };
+    let placement = pod["metadata"]["annotations"][TASK_ANNOTATION].as_str().unwrap_or_default();
+    let name = forced_deletion(namespace, placement);
+    if !is_listed(placement) || state.version_of(&name).is_some() {
+        return Ok(commit);
+    }
+    for (old, _) in state.values::<bool>(Kind::Kubernetes) {
+        let placement = old.name.strip_prefix(FORCED_PREFIX);
+        if old.namespace == namespace && placement.is_some_and(|placement| !is_listed(placement)) {
+            commit.put(old.clone(), state.version_of(old), None::<()>)?;
+        }
+    }
+    commit.put(name, None, Some(true))?;
+    Ok(commit)
+}
+
+/// Says why kubectl waits for a deleted pod.
+fn lost_node_warning(pod: &Value) -> Option<String> {
+    let state = &pod["status"]["containerStatuses"][0]["state"];
+    let node = pod["spec"]["nodeName"].as_str()?;
+    let is_lost = ["waiting", "terminated"].iter().any(|kind| state[kind]["reason"] == "NodeLost");
+    (is_lost && is_terminating(pod)).then(|| {
+        format!(
+            "node {node} is unreachable and may still run the pod; it stays Terminating until the \
+             node returns, `starling node rm {node}`, or `kubectl delete pod --force`"
+        )
+    })
+}
+
 impl Kubernetes {
     /// Returns the object as it was, and warnings. The pod of a workload is replaced.
     pub(crate) async fn delete_kubernetes(
@@ -131,14 +167,15 @@ impl Kubernetes {
         options: DeleteOptions,
     ) -> Result<(Value, Vec<String>), ServiceError> {
         let alone = self.manifests.lock().await;
-        let (mut object, warnings) = self.delete_object(principal, target, options).await?;
+        let (mut object, mut warnings) = self.delete_object(principal, target, options).await?;
         drop(alone);
         if target.resource == Resource::Pod && !options.is_dry_run {
             self.await_pod(principal, (target, &mut object), TERMINATING_WITHIN, is_terminating)
                 .await?;
             if options.kills {
-                self.kill_pod(principal, target, object.clone()).await?;
+                self.kill_pod(principal, target, object.clone(), options).await?;
             }
+            warnings.extend(lost_node_warning(&object).filter(|_| !options.is_forced));
         }
         Ok((object, warnings))
     }
@@ -365,8 +402,18 @@ impl Kubernetes {
         principal: &Principal,
         target: Target<'_>,
         mut pod: Value,
+        options: DeleteOptions,
     ) -> Result<(), ServiceError> {
         self.await_pod(principal, (target, &mut pod), GRACE_MIN, |_| false).await?;
+        if options.is_forced {
+            let (_alone, pod) = (self.manifests.lock().await, pod.clone());
+            let mut commit =
+                self.agent.store.read(move |reader| stage_forced(reader, &pod)).await??;
+            if !commit.is_empty() {
+                commit.operations.push(("delete_kubernetes", target.path()));
+                self.agent.commit(principal, commit, Ack::default()).await?;
+            }
+        }
         let containers =
             items(&pod["spec"]["containers"]).chain(items(&pod["spec"]["initContainers"]));
         for task in Vec::from_iter(

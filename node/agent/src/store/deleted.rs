@@ -4,11 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gossip_core::id::JobId;
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::UID_LABEL;
 use gossip_core::state::State;
 use starling_api::frameworks::document::Document;
 
 use super::Documents;
+
+/// Starts the name of a [`forced_deletion`].
+pub(crate) const FORCED_PREFIX: &str = "forced-deletions/";
+
+/// The object that exists if the pod with this placement is not awaited on an unreachable node.
+pub(crate) fn forced_deletion(namespace: &str, placement: &str) -> ObjectName {
+    ObjectName::new(Kind::Kubernetes, namespace, &format!("{FORCED_PREFIX}{placement}"))
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct DeletedWorkloads(BTreeMap<JobId, Arc<Document>>);

@@ -9,7 +9,7 @@ use starling_core::changes::{Changed, Step};
 use starling_core::effect::Now;
 use tokio::sync::watch;
 
-use super::deleted::DeletedWorkloads;
+use super::deleted::{DeletedWorkloads, FORCED_PREFIX};
 use super::reader::Counters;
 use super::{Changes, Documents, Reader, Shared, Subject};
 
@@ -64,11 +64,15 @@ impl Publisher {
             written.extend(new);
         }
         changes.jobs.extend(jobs.iter().map(|job| state.origin(job)));
-        // A lost or removed node takes its pods with it.
+        // A removed node takes its pods with it, and a forced deletion hides one.
+        let is_forced = objects
+            .iter()
+            .filter_map(|id| state.object(id)?.current())
+            .any(|(_, body)| body.object.name.starts_with(FORCED_PREFIX));
         let affected = self
             .deleted
             .iter()
-            .take_while(|_| !nodes.is_empty())
+            .take_while(|_| is_forced || !nodes.is_empty())
             .map(|(job, _)| job)
             .chain(jobs.iter().copied())
             .collect();

@@ -12,11 +12,12 @@ use prometheus_client::metrics::counter::Counter;
 use starling_api::file::project::{ProjectRecord, Record, StorageRecord};
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory::{Instance, Workload};
+use starling_api::frameworks::kubernetes::status::placement;
 use starling_core::Core;
 use starling_core::effect::Now;
 use starling_core::view::{Ended, TaskState, TaskView};
 
-use super::deleted::DeletedWorkloads;
+use super::deleted::{DeletedWorkloads, forced_deletion};
 use super::{Addresses, Documents};
 
 /// What reads have cost.
@@ -101,12 +102,26 @@ impl Reader<'_> {
         })
     }
 
-    /// A deleted job with the pods that still run on reachable nodes.
+    /// A deleted job with the pods that may still run.
     pub(crate) fn terminating(self, job: JobId) -> Option<Workload> {
         let (core, addresses) = (self.core, Addresses::of(self.core));
         let (generation, spec) = core.state().spec_of(&job)?;
         let mut views = core.task_views(&job, Ended::Shown);
-        views.retain(|view| !view.ended && view.node.is_some() && view.state != TaskState::Lost);
+        views.retain(|view| !view.ended && view.node.is_some());
+        // A pod cannot keep a replicated volume on an unreachable node, and must not delay its successor.
+        let mut volumes = spec.groups.iter().flat_map(|group| group.volumes());
+        let is_fenced =
+            volumes.any(|(name, _)| core.state().mirror_named(&spec.namespace, name).is_some());
+        let may_run = |task: &Instance| {
+            let is_awaited = || {
+                let forced = forced_deletion(&spec.namespace, &placement(task));
+                core.state().version_of(&forced).is_none()
+                    && core.unreachable_claims().any(|(node, claim)| {
+                        Some(*node) == task.view.node && claim.slot == task.view.slot
+                    })
+            };
+            task.view.state != TaskState::Lost || (!is_fenced && is_awaited())
+        };
         let tasks = latest(views).map(|view| {
             let task = instance(core, &addresses, view);
             // Its node may not know of the deletion yet.
@@ -123,7 +138,7 @@ impl Reader<'_> {
             lineage: vec![job],
             last: job,
             home: None,
-            tasks: tasks.collect(),
+            tasks: tasks.filter(may_run).collect(),
         })
     }
 

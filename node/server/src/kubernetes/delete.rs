@@ -80,6 +80,7 @@ impl Deletion {
                 is_dry_run,
                 orphans: policy == Some("Orphan"),
                 kills,
+                is_forced: is_pod && grace == Some(0),
             },
             preconditions: options.preconditions,
             warnings,
