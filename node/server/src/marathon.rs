@@ -23,7 +23,7 @@ use starling_agent::peer::http::{Path, Query, status_of};
 use starling_agent::service::members::finish;
 use starling_agent::service::{Principal, Service};
 use starling_api::frameworks::json::Bad;
-use starling_api::frameworks::marathon::{absolute_id, service_ports};
+use starling_api::frameworks::marathon::{Deletion, absolute_id, service_ports};
 
 use self::view::{Finished, Snapshot};
 use crate::auth::token::{Gate, authenticate};
@@ -144,6 +144,13 @@ impl Call {
         })
     }
 
+    /// Those that were not cancelled through this peer.
+    async fn deletions(&self) -> Result<Vec<Deletion>, Refusal> {
+        let mut all = self.service.list_deletions(&self.principal).await?;
+        all.retain(|deletion| !self.finished.note(deletion.job, deletion.generation, false));
+        Ok(all)
+    }
+
     async fn apps(
         &self,
         only: Option<BTreeSet<JobId>>,
@@ -248,12 +255,12 @@ async fn route(
 
         ("GET", ["tasks"]) => tasks::list(&call, &all),
         ("POST", ["tasks", "delete"]) => tasks::kill_listed(&call, &all).await,
-        ("GET", ["deployments"]) => ok(all
-            .apps
-            .values()
-            .filter(|it| it.is_deploying)
-            .map(view::AppView::deployment)
-            .collect()),
+        ("GET", ["deployments"]) => {
+            let deletions = call.deletions().await?;
+            let changes =
+                all.apps.values().filter(|app| app.is_deploying).map(view::AppView::deployment);
+            ok(changes.chain(deletions.iter().map(view::deletion)).collect())
+        }
         ("DELETE", ["deployments", deployment]) => apps::cancel(&call, &all, deployment).await,
         ("GET", ["queue"]) => ok(json!({ "queue": all.queue() })),
         ("DELETE", ["queue", of @ .., "delay"]) => tasks::reset_delay(&call, app(of)?).await,

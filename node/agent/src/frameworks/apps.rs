@@ -1,6 +1,6 @@
 //! What Marathon's API needs beyond the operations on jobs: app histories and groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use gossip_core::health::{Concern, HealthState};
@@ -9,7 +9,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::reference;
 use starling_api::Ack;
 use starling_api::frameworks::marathon::groups::Groups;
-use starling_api::frameworks::marathon::{self, App};
+use starling_api::frameworks::marathon::{self, App, Deletion};
 use starling_core::Core;
 use starling_core::effect::JobEdit;
 use starling_core::view::{EndCause, Ended};
@@ -97,6 +97,32 @@ impl Frameworks {
             apps.filter_map(app).collect()
         };
         Ok(self.agent.store.read(look).await?)
+    }
+
+    pub(crate) async fn list_deletions(
+        &self,
+        principal: &Principal,
+    ) -> Result<Vec<Deletion>, ServiceError> {
+        let namespace = principal.default_namespace().to_owned();
+        let look = move |core: &Core, _| {
+            let state = core.state();
+            let reachable =
+                state.all_claims().filter(|(node, claim)| !core.is_claim_lost(node, claim));
+            let mut jobs: BTreeMap<JobId, bool> =
+                reachable.map(|(_, claim)| (claim.slot.job, false)).collect();
+            jobs.extend(core.unreachable_claims().map(|(_, claim)| (claim.slot.job, true)));
+            let deletion = |(job, is_unreachable): (JobId, bool)| {
+                let intent = state.job(&job).filter(|intent| !intent.is_live())?;
+                let (mut generation, spec) =
+                    state.spec_of(&job).filter(|(_, spec)| spec.namespace == namespace)?;
+                let app = spec.labels.get(marathon::ID_LABEL)?.clone();
+                generation.counter = generation.counter.saturating_add(1);
+                let version = marathon::version_name(intent.submitted, generation, spec);
+                Some(Deletion { job, app, generation, version, is_unreachable })
+            };
+            jobs.into_iter().filter_map(deletion).collect::<Vec<_>>()
+        };
+        Ok(self.agent.store.look(look).await?)
     }
 
     pub(crate) async fn list_groups(&self, principal: &Principal) -> Result<Groups, ServiceError> {

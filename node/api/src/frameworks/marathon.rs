@@ -107,6 +107,18 @@ pub struct App {
     pub given_back: Vec<Replica>,
 }
 
+/// A deleted app with a task that may still run.
+#[derive(Clone, Debug)]
+pub struct Deletion {
+    pub job: gossip_core::id::JobId,
+    pub app: String,
+    /// The one after the app's last.
+    pub generation: Generation,
+    pub version: String,
+    /// Whether such a task is on an unreachable node.
+    pub is_unreachable: bool,
+}
+
 /// What a replica was started with.
 #[derive(Clone, Debug)]
 pub struct Launched {

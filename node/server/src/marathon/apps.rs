@@ -309,10 +309,28 @@ pub(super) async fn delete(call: &Call, apps: &[&AppView]) -> Reply {
             )
             .await?;
     }
-    ok(finished_result())
+    // Of several deployments, the reply names the one that is likely to end last.
+    let deletions = call.deletions().await?;
+    let own =
+        deletions.iter().filter(|deletion| apps.iter().any(|app| app.app.job == deletion.job));
+    let slowest = own.max_by_key(|deletion| deletion.is_unreachable).map(|deletion| deletion.job);
+    let mut result = finished_result();
+    if let Some(job) = slowest.or(apps.last().map(|app| app.app.job)) {
+        result["deploymentId"] = view::deletion_id(job).into();
+    }
+    ok(result)
 }
 
 pub(super) async fn cancel(call: &Call, all: &Snapshot, id: &str) -> Reply {
+    let deletions = call.deletions().await?;
+    if let Some(deletion) = deletions.iter().find(|other| view::deletion_id(other.job) == id) {
+        if call.flag("force") != Some(true) {
+            let why = "a deletion cannot be rolled back; use force=true to stop waiting for it";
+            return Err(Refusal::new(StatusCode::CONFLICT, why));
+        }
+        call.finished.note(deletion.job, deletion.generation, true);
+        return Ok(StatusCode::ACCEPTED.into_response());
+    }
     let app = all.apps.values().find(|it| it.is_deploying && it.deployment_id() == id);
     let app = app.ok_or_else(|| Refusal::missing("DeploymentPlan", id))?;
     if call.flag("force") == Some(true) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
+use gossip_core::id::JobId;
 use serde_json::{Value, json};
 use starling_agent::host::clock::wall_now;
 use starling_agent::store::{Changes, Watch};
@@ -22,10 +23,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub(super) fn stream(call: Call, (first, watch): (Snapshot, Watch), ends: Ends) -> Response {
     let wanted: Vec<_> = call.values("event_type").map(str::to_owned).collect();
     let stop = call.service.shutdown().clone();
-    let later = stream::unfold((call, first, watch), async |(call, mut known, mut watch)| {
+    let start = (call, first, BTreeMap::<JobId, String>::new(), watch);
+    let later = stream::unfold(start, async |(call, mut known, mut deleted, mut watch)| {
         tokio::time::sleep(LOOK_EVERY).await;
-        let events = update(&call, &mut known, watch.next().await.ok()?).await?;
-        Some((stream::iter(events), (call, known, watch)))
+        let events = update(&call, &mut known, &mut deleted, watch.next().await.ok()?).await?;
+        Some((stream::iter(events), (call, known, deleted, watch)))
     });
     let attached = ("event_stream_attached", json!({ "remoteAddress": ends.peer.ip() }));
     let all = stream::iter([attached]).chain(later.flatten());
@@ -41,10 +43,12 @@ pub(super) fn stream(call: Call, (first, watch): (Snapshot, Watch), ends: Ends) 
         .into_response()
 }
 
-/// Reads the apps that changed into `known`, and returns their events.
+/// Reads the apps that changed into `known`, and returns their events. `deleted` has the apps whose
+/// last task has not ended yet.
 async fn update(
     call: &Call,
     known: &mut Snapshot,
+    deleted: &mut BTreeMap<JobId, String>,
     changes: Changes,
 ) -> Option<Vec<(&'static str, Value)>> {
     let is_changed = |app: &AppView| changes.has_lagged || changes.jobs.contains(&app.app.job);
@@ -59,7 +63,20 @@ async fn update(
         apps: call.apps((!changes.has_lagged).then_some(changes.jobs)).await.ok()?,
         agents: known.agents.clone(),
     };
-    let events = between(&before, &now);
+    let mut events = between(&before, &now);
+    for (id, old) in before.apps {
+        if !now.apps.contains_key(&id) {
+            deleted.insert(old.app.job, id);
+        }
+    }
+    if !deleted.is_empty() {
+        let open = call.deletions().await.ok()?;
+        for (job, id) in deleted.extract_if(.., |job, _| open.iter().all(|other| other.job != *job))
+        {
+            events.push(("app_terminated_event", json!({ "appId": id })));
+            events.push(("deployment_success", json!({ "id": view::deletion_id(job) })));
+        }
+    }
     known.apps.extend(now.apps);
     Some(events)
 }
@@ -140,9 +157,6 @@ fn between(before: &Snapshot, now: &Snapshot) -> Vec<(&'static str, Value)> {
         let is_replaced =
             now.apps.get(id).is_none_or(|it| it.deployment_id() != old.deployment_id());
         events.extend((old.is_deploying && is_replaced).then(|| ended("deployment_failed", old)));
-        events.extend(
-            (!now.apps.contains_key(id)).then(|| ("app_terminated_event", json!({ "appId": id }))),
-        );
     }
     events
 }

@@ -15,7 +15,7 @@ use starling_api::frameworks::AgentInfo;
 use starling_api::frameworks::inventory::TaskState;
 use starling_api::frameworks::json::{entries, items};
 use starling_api::frameworks::marathon::{
-    self, App, Launched, Replica, groups, service_ports, timestamp,
+    self, App, Deletion, Launched, Replica, groups, service_ports, timestamp,
 };
 
 use super::Refusal;
@@ -91,6 +91,28 @@ pub(super) fn definition(spec: &JobSpec, version: &str) -> Value {
     }
     all["version"] = version.into();
     all
+}
+
+fn deployment(id: &str, version: &str, app: &str, action: &str) -> Value {
+    json!({
+        "id": id,
+        "version": version,
+        "affectedApps": [app],
+        "affectedPods": [],
+        "steps": [{ "actions": [{ "action": action, "app": app }] }],
+        "currentActions": [{ "action": action, "app": app, "readinessCheckResults": [] }],
+        "currentStep": 1,
+        "totalSteps": 1,
+    })
+}
+
+/// The id of the deployment that deletes an app.
+pub(super) fn deletion_id(job: JobId) -> String {
+    format!("{job}-stop")
+}
+
+pub(super) fn deletion(deletion: &Deletion) -> Value {
+    deployment(&deletion_id(deletion.job), &deletion.version, &deletion.app, "StopApplication")
 }
 
 impl AppView {
@@ -192,19 +214,9 @@ impl AppView {
             true => "RestartApplication",
             false => "ScaleApplication",
         };
-        let actions = json!([{ "action": action, "app": self.id }]);
-        let mut current = actions.clone();
-        current[0]["readinessCheckResults"] = self.readiness_results().into();
-        json!({
-            "id": self.deployment_id(),
-            "version": self.current_version(),
-            "affectedApps": [self.id],
-            "affectedPods": [],
-            "steps": [{ "actions": actions }],
-            "currentActions": current,
-            "currentStep": 1,
-            "totalSteps": 1,
-        })
+        let mut all = deployment(&self.deployment_id(), &self.current_version(), &self.id, action);
+        all["currentActions"][0]["readinessCheckResults"] = self.readiness_results().into();
+        all
     }
 
     pub(super) fn task_id(&self, it: &Replica) -> String {

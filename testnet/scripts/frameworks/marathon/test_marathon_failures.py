@@ -89,5 +89,10 @@ def test_unreachable_tasks(cluster, mesos, marathon):
         app = marathon.client.get_app("/waiting")
         assert task_ids(app) == set(before)
         assert app.tasks[0].state == "TASK_UNREACHABLE"
+        # It may still run, so it does hold up the deletion.
+        deletion = marathon.client.delete_app("/control")["deploymentId"]
+        wait_for("the replacement to end", lambda: len(mesos.tasks("marathon.id=/control")) <= 1)
+        assert deletion in [deployment.id for deployment in marathon.client.list_deployments()]
     wait_for_members(mesos.nodes)
+    wait_for("the deletion", lambda: not marathon.client.list_deployments())
     assert pages_by_task(marathon.deployed("/waiting", 1)) == before

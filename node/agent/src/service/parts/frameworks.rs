@@ -8,7 +8,7 @@ use gossip_core::id::JobId;
 use starling_api::Ack;
 use starling_api::access::Role;
 use starling_api::frameworks::marathon::groups::Groups;
-use starling_api::frameworks::marathon::{App, Replica};
+use starling_api::frameworks::marathon::{App, Deletion, Replica};
 use starling_api::frameworks::{
     AgentInfo, ContainerUsage, ExecutorCall, FrameworkInfo, FrameworkTaskView, FrameworkView,
     HostView, ReservationView, SandboxReply, SandboxRequest, Snapshot, SnapshotScope, Weight,
@@ -29,6 +29,14 @@ impl Service {
     ) -> Result<Vec<App>, ServiceError> {
         principal.authorize(Role::Viewer, "list_apps")?;
         principal.redact(self.parts.frameworks.list_apps(principal, only).await)
+    }
+
+    pub async fn list_deletions(
+        &self,
+        principal: &Principal,
+    ) -> Result<Vec<Deletion>, ServiceError> {
+        principal.authorize(Role::Viewer, "list_apps")?;
+        self.parts.frameworks.list_deletions(principal).await
     }
 
     pub async fn restart_app_task(
