@@ -94,15 +94,22 @@ def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
     source = directory(n3, "left")
     start_service(cluster, "db", "-v", f"{source}:/data", "--constraint=node.hostname!=n1")
     expect_running(cluster, "db", n3)
+    created = n3.disk / "created"
+    volume = {"name": "data", "hostPath": {"path": str(created), "type": "DirectoryOrCreate"}}
+    linux = {"kubernetes.io/os": "linux"}
+    pods = template("pods", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
+    with cluster.cordoned(n1, n2):
+        cluster.kubectl(n1).apply(workload("Deployment", pods))
+        expect_running(cluster, "pods", n3)
     n2.path(source).mkdir(parents=True)
     n3.power_off()
 
-    def refusals():
-        details = [task["detail"] for task in n1.items("ps", "-a", "db")]
-        return sum(f"{source} is empty" in detail for detail in details)
+    def is_refused(job, why):
+        return any(why in task["detail"] for task in n1.items("ps", "-a", job))
 
-    wait_until("the refusal", refusals, TIMEOUT)
-    assert n1.running_on("db") == []
+    wait_until("the refusal", lambda: is_refused("db", f"{source} is empty"), TIMEOUT)
+    wait_until("the pod's refusal", lambda: is_refused("pods", str(created)), TIMEOUT)
+    assert n1.running_on("db") == n1.running_on("pods") == []
     (n2.path(source) / "rows").write_text("old\n")
     expect_running(cluster, "db", n2)
     expect_rows(cluster)

@@ -169,9 +169,16 @@ fn candidates(core: &Core, job: JobId, group: &GroupSpec) -> Vec<Candidate> {
 /// The bind sources that an update brings into use, and that only the submitting node would create.
 fn unproven(spec: &JobSpec, before: &GroupSpec, group: &GroupSpec) -> BTreeSet<String> {
     let may_move = before.constraints != group.constraints;
-    let is_new = |path: &&str| may_move || before.host_paths().all(|old| old != *path);
-    let paths = group.host_paths().filter(|_| spec.needs_source_node(group)).filter(is_new);
-    &paths.map(str::to_owned).collect() - &group.sources_to_create
+    let is_unproven = |path: &&str| {
+        let is_old = before.host_paths().any(|old| old == *path);
+        if group.sources_to_create.contains(*path) {
+            is_old && may_move && group.pinned_node().is_none()
+        } else {
+            !is_old || may_move
+        }
+    };
+    let paths = group.host_paths().filter(|_| spec.needs_source_node(group)).filter(is_unproven);
+    paths.map(str::to_owned).collect()
 }
 
 pub(super) async fn check(

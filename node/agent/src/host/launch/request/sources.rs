@@ -8,11 +8,14 @@ use std::io;
 use std::path::Path;
 
 use gossip_core::container::{MountSpec, Use};
+use gossip_core::id::NodeId;
+use gossip_core::slot::SlotId;
 use gossip_core::spec::TaskSpec;
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, fchmod, mkdirat, openat2, statx,
 };
 use rustix::io::Errno;
+use starling_api::frameworks::kubernetes::stateful::REVISION_ID_LABEL;
 use starling_core::Core;
 use starling_core::effect::Launch;
 
@@ -35,10 +38,13 @@ impl Creation {
         let (state, slot, me) = (core.state(), &launch.id.slot, core.me());
         let Some(spec) = state.spec(&launch.generation.spec) else { return Self::Never };
         let Some(group) = spec.group(&slot.group) else { return Self::Never };
-        if spec.global || group.path_pin() == Some(me) || group.sources_to_create.contains(source) {
+        let is_asked = group.sources_to_create.contains(source);
+        let pin = if is_asked { group.pinned_node() } else { group.path_pin() };
+        if spec.global || pin == Some(me) {
             return Self::Always;
         }
         let is_meant = match group.source_node {
+            _ if is_asked => true,
             Some(node) => node == me,
             // A pod's job may be older than the record of its `DirectoryOrCreate`.
             None if !spec.needs_source_node(group) || group.pod().is_some() => true,
@@ -49,6 +55,24 @@ impl Creation {
         };
         if is_meant { Self::UnlessMoved } else { Self::Never }
     }
+}
+
+/// The other node where a StatefulSet's pod last ran with these paths, if it may still run there.
+/// Each pod of one name is a job of its own.
+fn former_node(core: &Core, launch: &Launch) -> Option<NodeId> {
+    let (state, slot) = (core.state(), &launch.id.slot);
+    let spec = state.spec(&launch.generation.spec)?;
+    let group = spec.group(&slot.group).filter(|_| spec.labels.contains_key(REVISION_ID_LABEL))?;
+    let runs = state.jobs_named(&spec.name).filter_map(|job| {
+        let (_, old) = state.spec_of(job)?;
+        let is_same = old.namespace == spec.namespace
+            && old.group(&slot.group)?.host_paths().eq(group.host_paths());
+        let (node, _) = state.last_run(&SlotId { job: *job, ..slot.clone() })?;
+        is_same.then_some((state.job(job)?.submitted, node))
+    });
+    let (_, node) = runs.max()?;
+    let is_possible = !state.is_out(&node) && group.may_be_on(&node, state.node(&node)?);
+    (group.has_host_paths() && node != core.me() && is_possible).then_some(node)
 }
 
 /// The bind sources of a launch that need special care on this node.
@@ -62,6 +86,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub(crate) fn of(core: &Core, launch: &Launch, has_moved: bool) -> Self {
+        let has_moved = has_moved || former_node(core, launch).is_some();
         let spec = core.state().spec(&launch.generation.spec);
         let group = spec.and_then(|spec| spec.group(&launch.id.slot.group));
         // A new pin is the user's choice, as with `--move-home` or `node replace`.
@@ -122,8 +147,7 @@ pub(crate) async fn create_sources(
         }
         let failed = |error| Flaw::path(FIELD, source, &error);
         if !creatable.contains(source) {
-            let hint =
-                "only the node where the job was submitted creates it; copy or create it here";
+            let hint = "another node may have the job's data; copy or create it here";
             return Err(Flaw {
                 is_hosts: true,
                 ..failed(io::ErrorKind::NotFound.into()).hint(hint)
