@@ -80,7 +80,7 @@ fn as_it_stands(spec: JobSpec, known: Option<&JobDetail>) -> JobSpec {
 fn keep_source_nodes(spec: &mut JobSpec, before: &JobSpec) {
     for group in &mut spec.groups {
         let Some(old) = before.group(&group.name) else { continue };
-        if old.host_paths().any(|path| group.host_paths().any(|own| own == path)) {
+        if old.node_paths().any(|path| group.node_paths().any(|own| own == path)) {
             group.source_node = old.source_node;
         }
     }

@@ -61,6 +61,9 @@ def test_job_stays_where_it_was_submitted(cluster):
     with cluster.cordoned(n2):
         start_service(cluster, "late", "-v", f"{source}:/data", through=n2)
         eventually("the reason", lambda: str(source) in n2.items("ps", "late")[0]["detail"], True)
+        n2.cli("run", "-d", "--name=root", "--replicas=1", "--rootfs", source, "--", "true")
+        eventually("the root", lambda: str(source) in n2.items("ps", "root")[0]["detail"], True)
+        n2.cli("stop", "root")
     expect_running(cluster, "late", n2)
 
 

@@ -77,7 +77,7 @@ fn source_node(
     if old.needs_source_node(before) && !becomes_tied {
         return before.source_node;
     }
-    if !before.has_host_paths() && !before.keeps_files() && before.volumes().next().is_none() {
+    if !before.has_node_paths() && !before.keeps_files() && before.volumes().next().is_none() {
         return first;
     }
     match Vec::from_iter(core.used_nodes(job, before))[..] {
@@ -91,7 +91,7 @@ fn source_node(
 pub(crate) fn inherit(core: &Core, job: JobId, copy: &mut JobSpec) {
     let Some((_, original)) = core.state().spec_of(&job) else { return };
     for group in &mut copy.groups {
-        let Some(before) = original.group(&group.name).filter(|old| old.has_host_paths()) else {
+        let Some(before) = original.group(&group.name).filter(|old| old.has_node_paths()) else {
             continue;
         };
         group.source_node = before.source_node.or_else(|| core.used_nodes(job, before).pop_first());

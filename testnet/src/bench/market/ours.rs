@@ -127,7 +127,12 @@ impl Ours {
     fn submit(&mut self, kind: JobKind, count: u32, task: TaskSpec) -> io::Result<()> {
         self.jobs += 1;
         let name = format!("job-{}", self.jobs);
-        let spec = JobSpec::of_task(name.clone(), kind, count, task);
+        let has_root = task.run.container().is_some();
+        let mut spec = JobSpec::of_task(name.clone(), kind, count, task);
+        if has_root {
+            // All hosts share that directory.
+            spec.groups[0].constraints.extend("node.platform.os==linux".parse());
+        }
         let body = json!({"key": name, "nowhere_else": true, "spec": spec});
         self.api.ask("POST", "/v1/jobs", &body.to_string()).map(drop)
     }

@@ -5,7 +5,7 @@
 
 use super::{CONTAINER_LABEL, GroupSpec, JobSpec};
 use crate::id::NodeId;
-use crate::job::container::{MountSpec, TIME_ZONE_FILES};
+use crate::job::container::{MountSpec, RootSpec, TIME_ZONE_FILES};
 
 impl GroupSpec {
     /// The sources of its bind mounts, without those that every node has.
@@ -22,6 +22,19 @@ impl GroupSpec {
         self.host_paths().next().is_some()
     }
 
+    /// Its host paths, and the root file systems that are paths of a node.
+    pub fn node_paths(&self) -> impl Iterator<Item = &str> {
+        let roots = self.tasks.iter().filter_map(|task| match &task.run.container()?.root {
+            RootSpec::Path(root) => Some(root.as_str()),
+            RootSpec::Image(_) => None,
+        });
+        self.host_paths().chain(roots)
+    }
+
+    pub fn has_node_paths(&self) -> bool {
+        self.node_paths().next().is_some()
+    }
+
     /// Whether it has constraints or a required node affinity.
     pub fn selects_nodes(&self) -> bool {
         !self.constraints.is_empty() || self.pod().is_some_and(|pod| !pod.affinity.nodes.is_empty())
@@ -29,7 +42,7 @@ impl GroupSpec {
 
     /// The node that its host paths pin it to. A global job has no source node.
     pub fn path_pin(&self) -> Option<NodeId> {
-        self.source_node.filter(|_| !self.selects_nodes() && self.has_host_paths())
+        self.source_node.filter(|_| !self.selects_nodes() && self.has_node_paths())
     }
 }
 
@@ -49,6 +62,6 @@ impl JobSpec {
 
     /// Whether the group is to have a source node.
     pub fn needs_source_node(&self, group: &GroupSpec) -> bool {
-        !self.global && group.has_host_paths() && !self.is_pinned_by_owner(group)
+        !self.global && group.has_node_paths() && !self.is_pinned_by_owner(group)
     }
 }

@@ -276,3 +276,16 @@ fn removed_replicas_return_after_those_that_stayed() {
     stored.groups[0].order = vec![2, 2];
     assert!(stored.check().is_err());
 }
+
+#[test]
+fn a_root_path_pins_a_job_only_once_it_has_a_source_node() {
+    let (mut spec, node) = (spec(), crate::id::NodeId::new([1; 32]));
+    let container = ContainerSpec::new(RootSpec::Path("/r".into()), vec!["true".into()]);
+    spec.groups[0].tasks[0].run = Program::Container(Box::new(container));
+    assert!(spec.needs_source_node(&spec.groups[0]) && !spec.is_tied_by_paths(&spec.groups[0]));
+    assert_eq!(spec.groups[0].pinned_node(), None);
+    spec.groups[0].source_node = Some(node);
+    assert_eq!(spec.groups[0].pinned_node(), Some(node));
+    spec.groups[0].constraints.push("node.platform.os==linux".parse().expect("valid"));
+    assert_eq!(spec.groups[0].pinned_node(), None);
+}

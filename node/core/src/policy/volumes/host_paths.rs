@@ -89,7 +89,8 @@ pub(crate) fn obstacle(cluster: &Cluster, spec: &JobSpec, slot: &SlotId) -> Opti
 pub(crate) fn wait_reason(cluster: &Cluster, slot: &SlotId) -> Option<String> {
     let (home, (_, spec)) = (home(cluster, slot)?, cluster.state().spec_of(&slot.job)?);
     let (name, group) = (cluster.node_name(&home), spec.group(&slot.group)?);
-    let path = group.host_paths().next().or_else(|| Some(spec.live_paths().next()?.1))?;
+    let path = group.host_paths().next().or_else(|| Some(spec.live_paths().next()?.1));
+    let path = path.or_else(|| group.node_paths().next())?;
     let next = match spec.live_paths().next() {
         Some(_) => {
             "to run elsewhere, copy the project there and run `starling compose up --move-home`"
