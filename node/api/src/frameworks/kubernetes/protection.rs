@@ -2,6 +2,8 @@
 //!
 //! Kubernetes leaves them to controllers, so no schema lists them. They are recognised by their words.
 
+use std::net::IpAddr;
+
 use serde_json::Value;
 
 use super::services::{self, CONTROLLERS};
@@ -33,6 +35,17 @@ fn contains_any(text: &str, parts: &str) -> bool {
 
 fn has_any_word(text: &str, words: &str) -> bool {
     text.split(['-', '_', '.', '/']).any(|own| words.split(' ').any(|word| word == own))
+}
+
+fn is_private_address(text: &str) -> bool {
+    match text.parse() {
+        Ok(IpAddr::V4(ip)) => {
+            // Tailscale uses the range of carrier-grade NAT.
+            ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..])
+        }
+        Ok(IpAddr::V6(ip)) => ip.is_unique_local() || ip.is_loopback(),
+        Err(_) => false,
+    }
 }
 
 /// An annotation or parameter. All but its key is in lower case.
@@ -72,7 +85,13 @@ impl<'a> Setting<'a> {
     }
 
     fn is_private_scheme(&self) -> bool {
-        has_any_word(&self.name, "scheme type") && has_any_word(&self.value, PRIVATE)
+        has_any_word(&self.name, "scheme type pool") && has_any_word(&self.value, PRIVATE)
+    }
+
+    /// Whether it asks a load balancer to listen on a private address.
+    fn is_private_address(&self) -> bool {
+        contains_any(&self.name, "loadbalancerip lb-ipam-ips load-balancer-ipv")
+            && self.values().any(is_private_address)
     }
 
     /// Whether it makes an ingress controller turn clients away.
@@ -148,6 +167,7 @@ pub(super) fn check(resource: Resource, object: &Value) -> Result<(), Bad> {
         Resource::Service if object["spec"]["type"] == "LoadBalancer" => of_balancer(object),
         Resource::Namespace => of_namespace(object),
         Resource::StorageClass => of_storage_class(object),
+        Resource::Claim => of_claim(object),
         // Its StatefulSet was checked, or is older than the check.
         Resource::Pod if is_of_stateful_set(object) => None,
         _ if resource.is_workload() || resource == Resource::StatefulSet => {
@@ -164,15 +184,22 @@ fn is_of_stateful_set(pod: &Value) -> bool {
 
 fn of_balancer(service: &Value) -> Option<String> {
     let restricts = |setting: &Setting<'_>| {
-        contains_any(&setting.key.to_lowercase(), "load-balancer loadbalancer azure- cilium")
-            && !contains_any(&setting.name, "shared-ip use-private disable-private")
+        contains_any(
+            &setting.key.to_lowercase(),
+            "load-balancer loadbalancer azure- cilium metallb",
+        ) && !contains_any(&setting.name, "shared-ip use-private disable-private")
             && !setting.admits_all()
-            && (contains_any(&setting.name, BALANCER_RESTRICTIONS) || setting.is_private_scheme())
+            && (contains_any(&setting.name, BALANCER_RESTRICTIONS)
+                || setting.is_private_scheme()
+                || setting.is_private_address())
     };
     let class = service["spec"]["loadBalancerClass"].as_str().unwrap_or_default();
-    let field = match has_any_word(class, PRIVATE) {
-        true => "spec.loadBalancerClass".to_owned(),
-        false => Setting::annotations(service).find(restricts)?.field(),
+    let field = if has_any_word(class, PRIVATE) {
+        "spec.loadBalancerClass".to_owned()
+    } else if service["spec"]["loadBalancerIP"].as_str().is_some_and(is_private_address) {
+        "spec.loadBalancerIP".to_owned()
+    } else {
+        Setting::annotations(service).find(restricts)?.field()
     };
     Some(format!(
         "{field}: Starling cannot enforce this restriction; remove it, and use the type ClusterIP or a \
@@ -201,9 +228,20 @@ fn of_storage_class(class: &Value) -> Option<String> {
             setting.key
         ));
     }
+    if items(&class["allowedTopologies"]).next().is_some() {
+        let why = "Starling cannot limit the nodes of a class; remove it, and give the pods a nodeSelector";
+        return Some(format!("allowedTopologies: {why}"));
+    }
     let mut options = items(&class["mountOptions"]).filter_map(Value::as_str);
     let option = options.find(|option| ["ro", "noexec"].contains(option))?;
     Some(format!("mountOptions: Starling cannot enforce {option} for a class; remove it"))
+}
+
+fn of_claim(claim: &Value) -> Option<String> {
+    let why = "Starling cannot limit a claim to one pod; use ReadWriteOnce";
+    items(&claim["spec"]["accessModes"])
+        .any(|mode| mode == "ReadWriteOncePod")
+        .then(|| format!("spec.accessModes: {why}"))
 }
 
 fn of_pod(pod: &Value) -> Option<String> {
@@ -311,7 +349,28 @@ mod tests {
             let text = format!("container.apparmor.security.beta.kubernetes.io/main={profile}");
             json!({ "spec": { "template": annotated(&text, json!({})) } })
         };
+        let address =
+            |ip: &str| json!({ "spec": { "type": "LoadBalancer", "loadBalancerIP": ip } });
+        let claim = |mode: &str| json!({ "spec": { "accessModes": [mode] } });
         for (resource, refused, accepted) in [
+            (Resource::Service, address("10.0.0.5"), address("203.0.113.5")),
+            (Resource::Service, address("100.100.0.1"), address("")),
+            (
+                Resource::Service,
+                balancer("metallb.io/loadBalancerIPs=203.0.113.5, fd00::5"),
+                balancer("metallb.io/loadBalancerIPs=203.0.113.5"),
+            ),
+            (
+                Resource::Service,
+                balancer("metallb.io/address-pool=internal"),
+                balancer("metallb.io/address-pool=default"),
+            ),
+            (Resource::Claim, claim("ReadWriteOncePod"), claim("ReadWriteOnce")),
+            (
+                Resource::StorageClass,
+                json!({ "allowedTopologies": [{}] }),
+                json!({ "allowedTopologies": [] }),
+            ),
             (
                 Resource::Service,
                 balancer("service.beta.kubernetes.io/azure-load-balancer-internal=true"),

@@ -84,12 +84,9 @@ pub(super) fn check_class(class: &Value) -> Result<Vec<String>, Bad> {
     let parameters = entries(&class["parameters"])
         .filter(|(name, _)| *name != "copies")
         .map(|(name, _)| format!("parameters.{name}"));
-    let fields =
-        ["mountOptions", "allowedTopologies"].into_iter().filter(|name| !class[name].is_null());
+    let options = (!class["mountOptions"].is_null()).then(|| "mountOptions".to_owned());
     let mut warnings = Vec::from_iter(
-        parameters
-            .chain(fields.map(str::to_owned))
-            .map(|path| format!("{path}: this field has no effect")),
+        parameters.chain(options).map(|path| format!("{path}: this field has no effect")),
     );
     if class["provisioner"] != "starling"
         && copies_of(class).is_none()
@@ -300,7 +297,6 @@ pub fn claim_warnings(claim: &Value, notes: &Notes) -> Result<Vec<String>, Bad> 
             is_local && has_mode("Many"),
             "spec.accessModes: a volume is on one node, so all pods that use it run there",
         ),
-        (has_mode("OncePod"), "spec.accessModes: ReadWriteOncePod acts as ReadWriteOnce"),
         (
             is_local && replication(claim, notes)?.is_none(),
             "spec.resources: the claim is a volume on one node's disk; its size is not enforced",

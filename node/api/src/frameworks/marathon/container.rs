@@ -85,17 +85,8 @@ pub(super) fn read(
         // Without a container, nothing would isolate the app.
         info.get("linuxInfo")?.get("seccomp")?.refuse(&["profileName"])?;
         warnings.no_effect(&info, &["linuxInfo"], "it needs an image")?;
-        if matches!(mode, Mode::None | Mode::Container) {
-            return Err(info.invalid("this network needs an image"));
-        }
         if mode != Mode::Host {
-            warnings.add(
-                &app.get("networks")?,
-                "an app without an image uses the host's network, at its container ports",
-            );
-            for port in layout.iter_mut().filter(|port| port.container != 0) {
-                port.host = HostPort::Fixed(port.container);
-            }
+            return Err(info.invalid("this network needs an image"));
         }
     }
     if mode == Mode::Host && layout.iter().all(|port| port.host == HostPort::Chosen) {
@@ -314,5 +305,6 @@ mod tests {
         assert!(!accepts(runtime("runsc"), Value::Null));
         assert!(!accepts(runtime("runc"), json!({ "groups": ["backend"] })));
         assert!(!accepts(Value::Null, network));
+        assert!(!accepts(json!({ "docker": { "network": "BRIDGE" } }), Value::Null));
     }
 }
