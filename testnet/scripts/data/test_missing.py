@@ -178,6 +178,7 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     n1.cli("stop", "tied")
     box = ["--name=box", "--restart=always", "--stop-timeout=0", "-p", "8033:80", BUSYBOX]
     cluster.docker(n2).cli("run", "-d", *box, "sleep", "1d")
+    cluster.docker(n2).cli("stop", "box")
     question, code = answer_removal(n1, "")
     assert ("shop/ledger" in question, code != 0) == (True, True)
     assert len(n1.items("node", "ls")) == 3
@@ -186,7 +187,7 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     expect_rows(cluster, "")
     [new_home] = n1.running_on("db")
     assert "removed from the cluster" in cluster.docker().cli("start", "box", check=False).stderr
-    cluster.docker().cli("rm", "-f", "box")
+    cluster.docker().cli("rm", "box")
 
     wait_until("n2 to learn of its removal", lambda: n2.read("status").get("removed"), TIMEOUT)
     n2.cli("down")
