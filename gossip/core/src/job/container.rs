@@ -133,6 +133,9 @@ pub struct ContainerSpec {
     /// Names for tmpfs mounts, by target. The containers of a node and namespace share one by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tmpfs_volumes: BTreeMap<String, String>,
+    /// The scratch directories that are kept in memory, by name, each with its size limit.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub memory_scratch: BTreeMap<String, Option<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project_volume: Option<Box<ProjectVolume>>,
 }
@@ -201,6 +204,7 @@ impl ContainerSpec {
             held: false,
             live_paths: None,
             tmpfs_volumes: BTreeMap::new(),
+            memory_scratch: BTreeMap::new(),
             project_volume: None,
         }
     }

@@ -19,7 +19,7 @@ use starling_core::Core;
 use starling_core::effect::Launch;
 use tokio::net::UnixListener;
 
-use super::{Launcher, machine};
+use super::{Launcher, machine, tmpfs_volumes};
 use crate::access::Principal;
 use crate::host::launch::naming;
 use crate::images::Wanted;
@@ -116,6 +116,11 @@ pub(super) async fn provide(
                     false,
                 )
             }
+            Provided::Scratch(name) if spec.memory_scratch.contains_key(name) => {
+                let bytes = spec.memory_scratch[name];
+                let path = tmpfs_volumes::scratch(&launcher.agent, launch, name, bytes).await;
+                (path.map_err(failed)?, !mount.read_only)
+            }
             Provided::Scratch(name) => {
                 let replica = naming::task_id(&launch.id, 0).ok_or("invalid task id")?;
                 let path = private(&launcher.agent.facts.data.join(SCRATCH).join(replica.as_str()))
@@ -198,7 +203,7 @@ pub(crate) async fn maintain(launcher: Launcher) {
                     }
                 }
             }
-            super::tmpfs_volumes::collect(&launcher.agent).await;
+            tmpfs_volumes::collect(&launcher.agent).await;
             tokio::time::sleep(COLLECT_INTERVAL).await;
             if changes.changed().await.is_err() {
                 return;

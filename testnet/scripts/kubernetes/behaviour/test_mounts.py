@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from ...common import wait_until
+from ...common import run, wait_until
 from ..kubectl import (
     IDLE,
     claim,
@@ -113,6 +113,24 @@ def test_sub_paths(target):
     assert [file.name for file in outside.iterdir()] == ["file"]
     pods = f"/api/v1/namespaces/{kubectl.namespace}/pods"
     assert kubectl.status("POST", pods, user("parent", "a/../.."))["code"] == 422
+
+
+def test_containers_share_a_directory_in_memory(target):
+    volumes = [{"name": "keys", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]
+    container = mounts("keys")
+    container["volumeMounts"] += [sub_path("keys", "key", "/etc/key")]
+    setup = [shell("setup", "umask 077; echo hidden >/keys/key", **mounts("keys"))]
+    script = "cat /etc/key; stat -fc %T /keys; head -c 2000000 /dev/zero >/keys/big || echo full"
+    spec = {"volumes": volumes, "initContainers": setup}
+    output = target.kubectl.output("user", f"({script}) 2>/dev/null", container, **spec)
+    assert output.split() == ["hidden", "tmpfs", "full"]
+    target.kubectl("delete", "pod/user")
+
+    def mounted():
+        tables = (run(*host.prefix, "cat", "/proc/self/mounts").stdout for host in target.hosts)
+        return any("@keys" in table for table in tables)
+
+    eventually("a mounted tmpfs", mounted, False)
 
 
 def test_claim_in_use(target):

@@ -101,6 +101,8 @@ struct Options {
     addresses: BTreeMap<String, Ipv4Addr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_command: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    memory_scratch: BTreeMap<String, Option<u64>>,
 }
 
 impl Options {
@@ -115,6 +117,7 @@ impl Options {
         if let Program::Container(container) = &mut task.run {
             swap(&mut self.live_paths, &mut container.live_paths);
             swap(&mut self.tmpfs_volumes, &mut container.tmpfs_volumes);
+            swap(&mut self.memory_scratch, &mut container.memory_scratch);
             swap(&mut self.alias_networks, &mut container.networking.alias_networks);
             swap(&mut self.addresses, &mut container.networking.addresses);
         }

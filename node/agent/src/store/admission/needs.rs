@@ -363,6 +363,8 @@ impl Needs<'_> {
             cap_add,
             // `needs_trust` covers this.
             trust: _,
+            // The memory limits of its replica cap these.
+            memory_scratch: _,
             // Its ports are in `ports` by the time of the commit.
             publish_all: _,
             // These apply within its own user namespace.

@@ -141,6 +141,7 @@ impl Container {
         if let Program::Container(it) = &mut task.run {
             it.entrypoint.clone_from(&self.entrypoint);
             (it.mounts, it.provided) = (self.storage.mounts.clone(), self.storage.provided.clone());
+            it.memory_scratch.clone_from(&self.storage.memory_scratch);
         }
     }
 

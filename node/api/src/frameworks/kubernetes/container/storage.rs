@@ -1,5 +1,7 @@
 //! Translates a container's volume mounts.
 
+use std::collections::BTreeMap;
+
 use gossip_core::container::{MountOptions, MountSpec, Provided, ProvidedMount, normalize_path};
 use gossip_core::pod::FileMount;
 
@@ -13,7 +15,8 @@ pub(super) struct Storage {
     pub(super) mounts: Vec<MountSpec>,
     pub(super) provided: Vec<ProvidedMount>,
     pub(super) files: Vec<FileMount>,
-    pub(super) sub_paths: std::collections::BTreeMap<String, String>,
+    pub(super) sub_paths: BTreeMap<String, String>,
+    pub(super) memory_scratch: BTreeMap<String, Option<u64>>,
 }
 
 impl Storage {
@@ -83,6 +86,9 @@ impl Storage {
         };
         // Unlike Docker, Kubernetes fills no volume from the image.
         let unfilled = MountOptions { no_copy: true, ..options };
+        let is_in_memory = volume.value["emptyDir"]["medium"] == "Memory";
+        let bytes =
+            volume.value["emptyDir"]["sizeLimit"].as_str().and_then(quantity).map(|it| it as u64);
         if let Some(export) = export {
             self.mounts.push(MountSpec::Share {
                 share: export.share,
@@ -110,23 +116,16 @@ impl Storage {
                 read_only,
                 options: MountOptions { must_exist, propagate, ..options },
             });
-        } else if volume.value["emptyDir"]["medium"] == "Memory"
+        } else if is_in_memory
             && mount_count(pod, name) == 1
             && !self.sub_paths.contains_key(&target)
         {
-            let bytes = volume.value["emptyDir"]["sizeLimit"]
-                .as_str()
-                .and_then(quantity)
-                .map(|it| it as u64);
             self.mounts.push(MountSpec::Tmpfs { target, bytes, mode: None, options });
         } else {
-            context.warn_of(&volume.get("emptyDir")?, &["sizeLimit"])?;
-            if let Some(medium) = Some(volume.get("emptyDir")?.get("medium")?).filter(Field::is_set)
-            {
-                context.warn(
-                    &medium,
-                    "a volume with several mounts or a subPath is on the node's disk",
-                );
+            if is_in_memory {
+                self.memory_scratch.insert(name.to_owned(), bytes);
+            } else {
+                context.warn_of(&volume.get("emptyDir")?, &["sizeLimit", "medium"])?;
             }
             self.provided.push(ProvidedMount {
                 target,
