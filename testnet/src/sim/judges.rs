@@ -35,6 +35,7 @@ mod views;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use gossip_core::fact::TaskEnd;
 use starling_core::core::{Finds, Found};
 
 use self::bounds::Bounds;
@@ -256,7 +257,10 @@ impl Bench {
 
     /// An agent starts, and finds this of its tasks.
     pub(super) fn agent_started(&mut self, at: u64, host: usize, found: &Finds) {
-        for (_, it) in found.values() {
+        for (id, (start, it)) in found {
+            if *it == Found::Ended(TaskEnd::Stopped) {
+                self.restarts.found_stopped(host, (id.clone(), *start));
+            }
             self.reach(if *it == Found::Running {
                 Situation::Adopted
             } else {

@@ -25,6 +25,11 @@ impl Restarts {
         self.leaseless.insert((host, name.clone()));
     }
 
+    /// An agent stopped the task and died before it recorded why. Its successor counts it as lost.
+    pub(super) fn found_stopped(&mut self, host: usize, name: TaskName) {
+        self.ends.insert((host, name), TaskEnd::Lost { reason: "found stopped".to_owned() });
+    }
+
     pub(crate) fn ended(&mut self, host: usize, name: &TaskName, end: &TaskEnd) {
         self.ends.insert((host, name.clone()), end.clone());
     }
