@@ -9,7 +9,7 @@ use std::path::Path;
 
 use gossip_core::container::{MountSpec, Use};
 use gossip_core::id::NodeId;
-use gossip_core::slot::SlotId;
+use gossip_core::slot::{ClaimRank, SlotId};
 use gossip_core::spec::TaskSpec;
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, fchmod, mkdirat, openat2, statx,
@@ -57,21 +57,26 @@ impl Creation {
     }
 }
 
-/// The other node where a StatefulSet's pod last ran with these paths, if it may still run there.
+/// The other node where a StatefulSet's pod last ran with these paths, unless it now selects other nodes.
 /// Each pod of one name is a job of its own.
 fn former_node(core: &Core, launch: &Launch) -> Option<NodeId> {
     let (state, slot) = (core.state(), &launch.id.slot);
     let spec = state.spec(&launch.generation.spec)?;
     let group = spec.group(&slot.group).filter(|_| spec.labels.contains_key(REVISION_ID_LABEL))?;
-    let runs = state.jobs_named(&spec.name).filter_map(|job| {
+    let runs = state.jobs_named(&spec.name).filter(|job| **job != slot.job).filter_map(|job| {
         let (_, old) = state.spec_of(job)?;
         let is_same = old.namespace == spec.namespace
             && old.group(&slot.group)?.host_paths().eq(group.host_paths());
-        let (node, _) = state.last_run(&SlotId { job: *job, ..slot.clone() })?;
-        is_same.then_some((state.job(job)?.submitted, node))
+        // A task on a dead node has a claim and no outcome.
+        let slot = SlotId { job: *job, ..slot.clone() };
+        let has_run = |rank: &ClaimRank| {
+            state.outcomes(&slot).all(|(of, outcome)| of != rank || outcome.end.has_run())
+        };
+        let last = state.ranks(&slot).filter(has_run).max()?;
+        is_same.then_some((state.job(job)?.submitted, last.node))
     });
     let (_, node) = runs.max()?;
-    let is_possible = !state.is_out(&node) && group.may_be_on(&node, state.node(&node)?);
+    let is_possible = state.node(&node).is_none_or(|card| group.may_be_on(&node, card));
     (group.has_host_paths() && node != core.me() && is_possible).then_some(node)
 }
 
