@@ -13,11 +13,13 @@ use gossip_core::id::NodeId;
 use hyper::Method;
 use starling_api::types::Complaint;
 use starling_core::{Core, is_deciding};
+use tokio::time::timeout;
 
 use crate::agent::Agent;
 use crate::error::ServiceError;
 
 const REPLY_WITHIN: Duration = Duration::from_secs(8);
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(15);
 /// An agent that has just started is still connecting.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -48,15 +50,33 @@ async fn replies(agent: &Agent, node: NodeId) -> bool {
     false
 }
 
-/// Asks the nodes until enough have replied. Otherwise returns the names of the silent ones.
+async fn catch_up(agent: &Agent, node: NodeId) {
+    while let Ok(true) = agent.store.look(move |core, now| core.is_behind(&node, now.moment)).await
+    {
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+/// What makes a node count.
+#[derive(Clone, Copy, PartialEq)]
+enum Proof {
+    Reply,
+    /// Also that this node has the records that it missed.
+    Records,
+}
+
+/// Asks the nodes until enough count. Otherwise returns the names of the silent ones.
 async fn poll(
     agent: &Agent,
     nodes: Vec<(NodeId, String)>,
+    proof: Proof,
     is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> Result<(), Vec<String>> {
     let ask = async |(node, name): (NodeId, String)| {
-        let has_replied = tokio::time::timeout(REPLY_WITHIN, replies(agent, node)).await;
-        (has_replied == Ok(true)).then_some(node).ok_or(name)
+        let counts = timeout(REPLY_WITHIN, replies(agent, node)).await == Ok(true)
+            && (proof == Proof::Reply
+                || timeout(CATCH_UP_WITHIN, catch_up(agent, node)).await.is_ok());
+        counts.then_some(node).ok_or(name)
     };
     let (mut replied, mut silent) = (BTreeSet::new(), Vec::new());
     let mut pending = FuturesUnordered::from_iter(nodes.into_iter().map(ask));
@@ -85,7 +105,7 @@ pub(crate) async fn confirm_new_volume(
     let members = all.iter().map(|(node, _)| *node).collect();
     let is_enough =
         |replied: &BTreeSet<NodeId>| is_deciding(&members, |node| replied.contains(node));
-    poll(agent, all, is_enough).await.map_err(|unreachable| {
+    poll(agent, all, Proof::Records, is_enough).await.map_err(|unreachable| {
         let name = gossip_core::spec::reference(namespace, name);
         let message = format!("{} reaches too few nodes to create the volume {name}", agent.facts.name);
         let complaint = Complaint::new("no_majority", message)
@@ -103,7 +123,8 @@ pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(
         return Ok(());
     }
     let needed = all.len() / 2 + 1;
-    let Err(unreachable) = poll(agent, all, |replied| replied.len() >= needed).await else {
+    let Err(unreachable) = poll(agent, all, Proof::Reply, |replied| replied.len() >= needed).await
+    else {
         return Ok(());
     };
     let message = format!("{} does not reach the majority of the volume {name}", agent.facts.name);

@@ -72,7 +72,9 @@ impl VolumeManager {
         text: &str,
     ) -> Result<Name, ServiceError> {
         let name = self.unused_name(principal, text).await?;
-        crate::peer::majority::confirm_new_volume(&self.agent, &name).await.map(|()| name)
+        crate::peer::majority::confirm_new_volume(&self.agent, &name).await?;
+        // This node may have learned of the name meanwhile.
+        self.unused_name(principal, text).await
     }
 
     pub(crate) async fn node_named(&self, text: &str) -> Result<(NodeId, u32), ServiceError> {

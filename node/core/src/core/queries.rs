@@ -228,6 +228,11 @@ impl Core {
         self.cluster.is_lost(node)
     }
 
+    /// Whether a peer may have records from a time when this node was off or cut off from it.
+    pub fn is_behind(&self, node: &NodeId, now: Moment) -> bool {
+        self.cluster.contact().is_behind(node, now)
+    }
+
     /// Whether a node is lost, and this node may take over its work and its roles.
     pub fn is_given_up(&self, node: &NodeId) -> bool {
         self.cluster.is_given_up(node)
