@@ -287,7 +287,12 @@ pub(crate) async fn left(
         let having = move |core: &Core, _| {
             let views = core.task_views(&job, Ended::Hidden).into_iter();
             let held = views.filter(|task| task.node.is_some_and(|node| !core.is_lost(&node)));
-            held.map(|task| task.node_name).collect::<BTreeSet<_>>()
+            // The views omit the replicas that were scaled away.
+            let groups = core.state().spec_of(&job).into_iter().flat_map(|(_, spec)| &spec.groups);
+            let claims = groups.flat_map(|group| core.state().claims_in(job, &group.name));
+            let surplus = claims.filter(|(node, claim)| !core.is_claim_lost(node, claim));
+            let names = surplus.map(|(node, _)| core.node_name(node));
+            held.map(|task| task.node_name).chain(names).collect::<BTreeSet<_>>()
         };
         let left = manager.agent.store.look(having).await?;
         if left.is_empty() {
