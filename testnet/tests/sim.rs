@@ -142,6 +142,13 @@ fn a_node_that_reboots_alone_does_not_yield_to_a_dead_one() {
 }
 
 #[test]
+fn a_drained_task_whose_stop_was_not_recorded_may_run_again() {
+    let only = Some([1, 2, 3, 4, 8, 9, 10, 18, 19, 22, 24, 26, 28].into());
+    let options = Options { weather: Weather::Mixed, only, ..options(None) };
+    assert_eq!(sim::run(10_325, &options).violations, []);
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let once = sim::run(7, &options(None));
     let again = sim::run(7, &options(None));

@@ -104,6 +104,9 @@ def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
     with cluster.cordoned(n1, n2):
         cluster.kubectl(n1).apply(workload("Deployment", pods))
         expect_running(cluster, "pods", n3)
+        members = template("set", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
+        cluster.kubectl(n1).apply(workload("StatefulSet", members))
+        expect_running(cluster, "set-0", n3)
     n2.path(source).mkdir(parents=True)
     n3.power_off()
 
@@ -112,7 +115,9 @@ def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
 
     wait_until("the refusal", lambda: is_refused("db", f"{source} is empty"), TIMEOUT)
     wait_until("the pod's refusal", lambda: is_refused("pods", str(created)), TIMEOUT)
-    assert n1.running_on("db") == n1.running_on("pods") == []
+    cluster.kubectl(n1)("delete", "pod/set-0", "--force")
+    wait_until("the member's refusal", lambda: is_refused("set-0", str(created)), TIMEOUT)
+    assert n1.running_on("db") == n1.running_on("pods") == n1.running_on("set-0") == []
     (n2.path(source) / "rows").write_text("old\n")
     expect_running(cluster, "db", n2)
     expect_rows(cluster)

@@ -149,6 +149,7 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
         wait_until_lost(n1, n3)
         for command in (["restart", "box"], ["kill", "killed"], ["service", "scale", "scaled=0"]):
             assert "may still run" in docker.cli(*command, check=False).stderr
+        assert docker.cli("start", "box", check=False).returncode == 1
         stays("the jobs without retries", lambda: processes()[1:], before[1:], TAKEOVER)
     eventually("the originals alone", processes, before)
     eventually("the stopped tasks", lambda: [sleepers(cluster, n) for n in ended], [{}, {}])

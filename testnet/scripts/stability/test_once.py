@@ -1,5 +1,6 @@
 """Work that was declared once runs once, and a schedule that starts no runs is a problem."""
 
+import json
 import shutil
 import time
 from dataclasses import replace
@@ -41,6 +42,12 @@ def test_partition_repeats_nothing(cluster):
         command = ["sleep", str(number)]
         return {"image": BUSYBOX, "command": command, "init": True, "restart": "always", **keys}
 
+    slow = ["--name=slow", "--replicas=1", "--stop-timeout=1", BUSYBOX]
+    n1.cli("run", "-d", *slow, "sh", "-c", "trap '' TERM; sleep 1007")
+    wait_until("the slow service", lambda: sleepers(cluster, 1007))
+    n1.cli("scale", "slow=0")
+    assert not sleepers(cluster, 1007)
+
     project = Project(n3, n3.disk / "shop")
     project.define({"billing": sleeper(1001), "web": sleeper(1002, deploy={"replicas": 1})})
     assert "--copies 2" in project.compose("up", "-d").stderr
@@ -57,6 +64,11 @@ def test_partition_repeats_nothing(cluster):
         )
         kubectl.apply(bare)
         wait_until_running(cluster, "bare", n3)
+        guest = bare | {"metadata": {"name": "guest", "namespace": "team"}}
+        guest["spec"] = pod("guest", idle(1008), {"image": BUSYBOX})["spec"]
+        kubectl("create", "namespace", "team")
+        kubectl("apply", "--namespace=team", "-f", "-", stdin=json.dumps(guest))
+        wait_until("the guest", lambda: sleepers(cluster, 1008))
     submit(n1, "tick", "true", "--cron=*/3 * * * * *")
     wait_until("a run", lambda: runs(n3, "tick"))
 
@@ -82,6 +94,7 @@ def test_partition_repeats_nothing(cluster):
         assert [row["STATUS"] for row in kubectl.table("pods")] == ["Terminating"]
         kubectl("delete", "pod/bare", "--force")
         eventually("the forced deletion", lambda: cluster.kubectl(n2).names("pods"), [])
+        assert "may still run" in kubectl.run("delete", "namespace/team", check=False).stderr
     wait_for_members(cluster.hosts)
     eventually(
         "the files of one volume",

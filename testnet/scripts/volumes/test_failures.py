@@ -1,9 +1,12 @@
 """What happens to volumes and images when a host is lost."""
 
 import secrets
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 from ..cluster import Cluster
 from ..common import expect, image_name, succeeds, wait_until
+from ..common.hosts import partitioned
 from .steps import (
     BUSYBOX,
     RUN,
@@ -116,6 +119,15 @@ def test_new_volume_needs_a_complete_view(cluster: Cluster) -> None:
     # A majority is enough, without the node that accepted the job.
     n3.boot()
     expect_file(cluster, "rows", {"n2": "n2"})
+
+    # The link returns while the command waits for a majority, and before that volume's record.
+    with ThreadPoolExecutor() as pool:
+        with partitioned(n1):
+            n1.boot()
+            create = pool.submit(n1.cli, "volume", "create", "notes", "--node=n1", check=False)
+            time.sleep(1)
+        expect("exit code of a second create", create.result().returncode, 1)
+    expect_copies(cluster, "notes", ["n2 current"])
 
 
 def test_failover_needs_no_registry(cluster: Cluster) -> None:

@@ -12,6 +12,7 @@ use starling_api::frameworks::rebase::rebase;
 use starling_api::query::Named;
 use starling_api::types::Launched;
 use starling_core::Core;
+use starling_core::view::TaskState;
 use tokio::time::Instant;
 
 use super::{Container, Containers, Locked, StopOptions, Translate, conflict, error};
@@ -34,6 +35,15 @@ impl Containers {
         if locked.is_active() {
             if let Some(job) = &locked.job {
                 self.check_node(&locked, &job.spec).await?;
+            }
+            if let Some(task) =
+                locked.task.as_ref().filter(|task| task.view.state == TaskState::Lost)
+            {
+                return Err(conflict(format!(
+                    "container {} is on node {}, which is unreachable; start that node, or run \
+                     `starling node rm` if it is gone",
+                    locked.name, task.view.node_name
+                )));
             }
             return Ok(false);
         }

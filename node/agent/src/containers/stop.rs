@@ -71,6 +71,10 @@ impl Containers {
         container: &Container,
         given: Option<&TaskSpec>,
     ) -> Result<(), ServiceError> {
+        if given.is_some_and(|spec| !spec.pre_stop().is_empty()) {
+            // A node that learns of the stop later would not have these hooks.
+            self.confirm_ended(container).await?;
+        }
         let spec = given.or(container.main_task());
         let limit = Duration::from_millis(spec.map_or(0, TaskSpec::pre_stop_ms));
         let has_process = |state| matches!(state, TaskState::Running | TaskState::Paused);

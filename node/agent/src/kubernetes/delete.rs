@@ -169,6 +169,12 @@ impl Kubernetes {
         let alone = self.manifests.lock().await;
         let (mut object, mut warnings) = self.delete_object(principal, target, options).await?;
         drop(alone);
+        if target.resource == Resource::Namespace && !options.is_dry_run {
+            let name = target.name.to_owned();
+            self.jobs
+                .confirm_ended(move |_, _, spec| spec.pod().is_some() && spec.namespace == name)
+                .await?;
+        }
         if target.resource == Resource::Pod && !options.is_dry_run {
             self.await_pod(principal, (target, &mut object), TERMINATING_WITHIN, is_terminating)
                 .await?;

@@ -132,8 +132,11 @@ pub(super) fn check_scope(
         return Ok(());
     }
     let name = volume.reference();
-    let complaint = Complaint::new("ambiguous", format!("{name} was not removed"))
-        .because(format!("{} each have their own data in it", Vec::from_iter(nodes).join(", ")))
-        .hint(format!("run `starling volume rm {name}` with --node NODE or --all-nodes"));
+    let complaint = Complaint::new(
+        "ambiguous",
+        format!("{name} needs `starling volume rm` with --node or --all-nodes"),
+    )
+    .because(format!("{} each have their own data in it", Vec::from_iter(nodes).join(", ")))
+    .hint(format!("`starling volume inspect {name}` lists the copies"));
     Err(ServiceError::conflict(complaint))
 }

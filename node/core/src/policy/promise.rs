@@ -173,7 +173,7 @@ impl Promise {
         let often = spec.reruns.filter(|most| *most > 0);
         let often = often.map_or_else(String::new, |most| format!(", at most {most} times"));
         let away = self.longer_gaps(spec);
-        let files = if spec.may_leave_files() {
+        let files = if spec.may_leave_files() && self.gap_ms.is_some() {
             ", without their files (`--on-loss wait` prevents that)"
         } else {
             ""
