@@ -149,6 +149,13 @@ fn a_drained_task_whose_stop_was_not_recorded_may_run_again() {
 }
 
 #[test]
+fn a_restarted_original_may_yield_to_a_replacement_that_dies_after_its_answer() {
+    let only = Some([1, 2, 3, 4, 5, 9, 12, 14, 15, 21, 25, 26, 27, 29, 30].into());
+    let options = Options { weather: Weather::Mixed, only, ..options(None) };
+    assert_eq!(sim::run(19_233, &options).violations, []);
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let once = sim::run(7, &options(None));
     let again = sim::run(7, &options(None));

@@ -1,6 +1,7 @@
 //! Invariant 12: by default, a replica that stayed healthy is not stopped for its replacement.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use gossip_core::spec::Heal;
 
@@ -13,8 +14,8 @@ use crate::sim::tasks::TaskName;
 pub(super) struct Healthy {
     /// Since when each running task has been healthy without a break.
     since: BTreeMap<(usize, TaskName), u64>,
-    /// The tasks that were healthy a moment ago, and until when.
-    until: Vec<(TaskName, u64)>,
+    /// The tasks that were healthy a moment ago, and for which period.
+    recent: Vec<(TaskName, Range<u64>)>,
 }
 
 impl Healthy {
@@ -28,15 +29,19 @@ impl Healthy {
 
     /// Returns since when it was healthy, if it was.
     pub(super) fn end(&mut self, at: u64, host: usize, name: &TaskName) -> Option<u64> {
-        self.until.retain(|(_, until)| until + SEEN_MS >= at);
+        self.recent.retain(|(_, period)| period.end + SEEN_MS >= at);
         let since = self.since.remove(&(host, name.clone()))?;
-        self.until.push((name.clone(), at));
+        self.recent.push((name.clone(), since..at));
         Some(since)
     }
 
-    /// Whether an earlier replica of the slot may have answered a probe, and failed since.
-    fn had_earlier(&self, (id, _): &TaskName) -> bool {
-        self.until.iter().any(|((it, _), _)| it.slot == id.slot && it.epoch < id.epoch)
+    /// Whether a replica that was placed earlier, or was healthy before `since`, may have answered a
+    /// probe and then failed.
+    fn had_senior(&self, (id, _): &TaskName, since: u64) -> bool {
+        self.recent.iter().any(|((other, _), period)| {
+            other.slot == id.slot
+                && (other.epoch < id.epoch || (other.epoch > id.epoch && period.start < since))
+        })
     }
 }
 
@@ -68,7 +73,7 @@ impl Bench {
         };
         if !others.is_empty()
             && others.iter().all(is_replacement)
-            && !self.healthy.had_earlier(name)
+            && !self.healthy.had_senior(name, since)
         {
             self.complain(
                 Judge::Originals,
