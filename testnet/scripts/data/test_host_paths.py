@@ -1,7 +1,9 @@
 """A job stays with its host paths, and never starts on another node's empty directory."""
 
+import pytest
+
 from ..common import wait_until
-from ..kubernetes.kubectl import IDLE, manifest, mounts, template, workload
+from ..kubernetes.kubectl import IDLE, manifest, mounts, stays, template, workload
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -92,6 +94,7 @@ def test_constrained_job_finds_the_node_with_its_path(cluster):
     expect_running(cluster, "all", n2, n3)
 
 
+@pytest.mark.destroys_cluster
 def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
     n1, n2, n3 = cluster.hosts
     source = directory(n3, "left")
@@ -118,6 +121,8 @@ def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
     cluster.kubectl(n1)("delete", "pod/set-0", "--force")
     wait_until("the member's refusal", lambda: is_refused("set-0", str(created)), TIMEOUT)
     assert n1.running_on("db") == n1.running_on("pods") == n1.running_on("set-0") == []
+    n1.cli("node", "rm", "n3")
+    stays("the tasks after `node rm`", lambda: n1.running_on("db") + n1.running_on("pods"), [], 6)
     (n2.path(source) / "rows").write_text("old\n")
     expect_running(cluster, "db", n2)
     expect_rows(cluster)

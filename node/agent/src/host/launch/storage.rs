@@ -54,7 +54,10 @@ impl Storage {
             spec.project().is_some()
                 && spec.groups.iter().all(|group| group.pinned_node().is_some())
         });
-        let elsewhere = state.claims(slot).any(|(node, _)| *node != me);
+        // Unlike `claims`, this includes the claim of a removed node.
+        let elsewhere = state
+            .ranks(slot)
+            .any(|rank| rank.node != me && state.outcomes(slot).all(|(of, _)| *of != rank));
         Self {
             owner: launch.origin.to_string(),
             is_listed: !(is_global || (launch.is_batch && launch.count > 1))
