@@ -317,7 +317,7 @@ fn copies_share_the_network_of_another_jobs_and_follow_it_into_the_next() {
     let run = |at: usize, name: &str, network: &str| {
         let words = ["run", "-d", "--name", name, "--replicas", "2", "--stop-timeout", "1s"];
         let rest = ["--network", network, "--rootfs", text(&root), "--", "sleep", "1000"];
-        hosts[at].run(&[&words[..], &rest].concat()).ok()
+        hosts[at].run(&[&words[..], &[image::ON_ANY_HOST], &rest].concat()).ok()
     };
     run(1, "web", "none");
     run(0, "cache", "container:web");
@@ -351,7 +351,16 @@ fn a_job_goes_to_the_host_that_has_its_volume_whatever_that_agent_remembers() {
     let root = beside(&hosts[0], "root");
     image::make(&root);
     let run = |flags: &[&str], script: &str| {
-        let rest = ["--network", "none", "--rootfs", text(&root), "--", "sh", "-c", script];
+        let rest = [
+            image::ON_ANY_HOST,
+            "--network=none",
+            "--rootfs",
+            text(&root),
+            "--",
+            "sh",
+            "-c",
+            script,
+        ];
         hosts[0].run(&[&["run"], flags, &rest].concat()).ok()
     };
     for (host, name) in [("h1", "a"), ("h2", "b")] {

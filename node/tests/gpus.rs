@@ -106,7 +106,7 @@ fn a_gpu_is_one_tasks_alone_and_outlives_its_agent() {
                   cat /usr/lib/driver; echo $NVIDIA_VISIBLE_DEVICES; sleep 1000";
     let run = |name: &str| {
         let words = ["run", "-d", "--gpus", "1", "--network", "none", "-u", "app", "--name", name];
-        let rest = ["--rootfs", text(&root), "--", "sh", "-c", script];
+        let rest = [image::ON_ANY_HOST, "--rootfs", text(&root), "--", "sh", "-c", script];
         hosts[0].run(&[&words[..], &rest].concat()).ok();
     };
     run("a");

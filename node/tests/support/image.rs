@@ -8,6 +8,9 @@ use std::process::Command;
 /// What the scripts of these tests call.
 const PROGRAMS: [&str; 9] = ["sh", "cat", "id", "ls", "head", "tail", "sleep", "true", "hostname"];
 
+/// The hosts of a test share their root file systems, so a job need not stay with its own.
+pub(crate) const ON_ANY_HOST: &str = "--constraint=node.platform.os==linux";
+
 /// A directory of a test, beside a host's own.
 pub(crate) fn beside(host: &crate::support::Host, name: &str) -> PathBuf {
     let path = host.data().parent().expect("a home").join(name);
