@@ -143,10 +143,12 @@ def test_fields_without_effect(target):
         linked = workload(kind, template("links", IDLE, enableServiceLinks=True))
         assert "enableServiceLinks" in warnings(linked)
     assert "podReplacementPolicy" in warnings(workload("Job", once, podReplacementPolicy="Failed"))
-    spec = {"type": "LoadBalancer", "loadBalancerIP": "10.0.0.5", "ports": [{"port": 80}]}
+    spec = {"type": "LoadBalancer", "ports": [{"port": 80}]}
+    private = manifest("Service", "private", spec=spec)
+    private["metadata"]["annotations"] = {"metallb.io/address-pool": "internal"}
     path = f"/api/v1/namespaces/{kubectl.namespace}/services"
-    refusal = kubectl.status("POST", path, manifest("Service", "private", spec=spec))
-    assert "loadBalancerIP" in refusal["message"]
+    refusal = kubectl.status("POST", path, private)
+    assert "address-pool" in refusal["message"]
     kubectl.apply(workload("Deployment", template("web", IDLE), replicas=0))
     deleted = kubectl.run("delete", "deployment/web", "--cascade=foreground")
     assert "propagationPolicy" in deleted.stderr

@@ -2,8 +2,6 @@
 //!
 //! Kubernetes leaves them to controllers, so no schema lists them. They are recognised by their words.
 
-use std::net::IpAddr;
-
 use serde_json::Value;
 
 use super::services::{self, CONTROLLERS};
@@ -35,17 +33,6 @@ fn contains_any(text: &str, parts: &str) -> bool {
 
 fn has_any_word(text: &str, words: &str) -> bool {
     text.split(['-', '_', '.', '/']).any(|own| words.split(' ').any(|word| word == own))
-}
-
-fn is_private_address(text: &str) -> bool {
-    match text.parse() {
-        Ok(IpAddr::V4(ip)) => {
-            // Tailscale uses the range of carrier-grade NAT.
-            ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..])
-        }
-        Ok(IpAddr::V6(ip)) => ip.is_unique_local() || ip.is_loopback(),
-        Err(_) => false,
-    }
 }
 
 /// An annotation or parameter. All but its key is in lower case.
@@ -86,12 +73,6 @@ impl<'a> Setting<'a> {
 
     fn is_private_scheme(&self) -> bool {
         has_any_word(&self.name, "scheme type pool") && has_any_word(&self.value, PRIVATE)
-    }
-
-    /// Whether it asks a load balancer to listen on a private address.
-    fn is_private_address(&self) -> bool {
-        contains_any(&self.name, "loadbalancerip lb-ipam-ips load-balancer-ipv")
-            && self.values().any(is_private_address)
     }
 
     /// Whether it makes an ingress controller turn clients away.
@@ -189,15 +170,11 @@ fn of_balancer(service: &Value) -> Option<String> {
             "load-balancer loadbalancer azure- cilium metallb",
         ) && !contains_any(&setting.name, "shared-ip use-private disable-private")
             && !setting.admits_all()
-            && (contains_any(&setting.name, BALANCER_RESTRICTIONS)
-                || setting.is_private_scheme()
-                || setting.is_private_address())
+            && (contains_any(&setting.name, BALANCER_RESTRICTIONS) || setting.is_private_scheme())
     };
     let class = service["spec"]["loadBalancerClass"].as_str().unwrap_or_default();
     let field = if has_any_word(class, PRIVATE) {
         "spec.loadBalancerClass".to_owned()
-    } else if service["spec"]["loadBalancerIP"].as_str().is_some_and(is_private_address) {
-        "spec.loadBalancerIP".to_owned()
     } else {
         Setting::annotations(service).find(restricts)?.field()
     };
@@ -349,17 +326,8 @@ mod tests {
             let text = format!("container.apparmor.security.beta.kubernetes.io/main={profile}");
             json!({ "spec": { "template": annotated(&text, json!({})) } })
         };
-        let address =
-            |ip: &str| json!({ "spec": { "type": "LoadBalancer", "loadBalancerIP": ip } });
         let claim = |mode: &str| json!({ "spec": { "accessModes": [mode] } });
         for (resource, refused, accepted) in [
-            (Resource::Service, address("10.0.0.5"), address("203.0.113.5")),
-            (Resource::Service, address("100.100.0.1"), address("")),
-            (
-                Resource::Service,
-                balancer("metallb.io/loadBalancerIPs=203.0.113.5, fd00::5"),
-                balancer("metallb.io/loadBalancerIPs=203.0.113.5"),
-            ),
             (
                 Resource::Service,
                 balancer("metallb.io/address-pool=internal"),
