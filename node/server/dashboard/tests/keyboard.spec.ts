@@ -44,7 +44,16 @@ test("a job is found, scaled and stopped by keyboard alone", async ({
   await expect(dashboard.dialog).toBeHidden();
   await expect(dashboard.button("stop")).toBeFocused();
 
+  // It opens again even before the browser has delivered the `close` event.
   await page.keyboard.press("Enter");
+  await expect(dashboard.dialog).toBeVisible();
+  await dashboard.button("stop").evaluate(async (button: HTMLElement) => {
+    const dialog = document.querySelector("dialog");
+    const closed = new Promise((resolve) => dialog?.addEventListener("close", resolve));
+    dialog?.close();
+    button.click();
+    await closed;
+  });
   await activate(dashboard.dialog.locator("[type=submit]"));
   await until(async () => (await cluster.job("web")).state).toBe("stopped");
 });

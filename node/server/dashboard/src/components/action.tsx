@@ -24,18 +24,20 @@ interface ActionProps {
 }
 
 export function Action(props: ActionProps) {
-  const [isOpen, setOpen] = useState(false);
+  // A dialog's `close` event is queued, and can arrive after the next one was opened.
+  const [opened, setOpened] = useState(0);
+  const [closed, setClosed] = useState(0);
   return (
     <>
       <button
         type="button"
         name={props.name}
         class={props.destructive ? "destructive" : undefined}
-        onClick={() => setOpen(true)}
+        onClick={() => setOpened(opened + 1)}
       >
         {props.label}
       </button>
-      {isOpen && <Dialog {...props} onClose={() => setOpen(false)} />}
+      {opened > closed && <Dialog key={opened} {...props} onClose={() => setClosed(opened)} />}
     </>
   );
 }
