@@ -8,8 +8,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-
 /// One capability, by its number in the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Capability(u8);
@@ -74,9 +72,8 @@ impl fmt::Display for Capability {
     }
 }
 
-/// A set of capabilities. In records it is its printed form.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+/// A set of capabilities.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct CapabilitySet(u64);
 
 impl CapabilitySet {
@@ -172,33 +169,6 @@ fn named<T: AsRef<str>>(names: &[T]) -> Result<(CapabilitySet, bool), UnknownCap
     Ok((set, all))
 }
 
-impl FromStr for CapabilitySet {
-    type Err = UnknownCapability;
-
-    /// Names with commas between them, `ALL` or `NONE`.
-    fn from_str(text: &str) -> Result<Self, UnknownCapability> {
-        if text.eq_ignore_ascii_case(NOTHING) {
-            return Ok(Self::EMPTY);
-        }
-        let names: Vec<_> = text.split(',').map(str::trim).collect();
-        Self::EMPTY.with(&names, &[])
-    }
-}
-
-impl TryFrom<String> for CapabilitySet {
-    type Error = UnknownCapability;
-
-    fn try_from(text: String) -> Result<Self, UnknownCapability> {
-        text.parse()
-    }
-}
-
-impl From<CapabilitySet> for String {
-    fn from(set: CapabilitySet) -> Self {
-        set.to_string()
-    }
-}
-
 impl fmt::Display for CapabilitySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -244,15 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn sets_print_as_they_parse() {
+    fn sets_print_their_members() {
         let some = CapabilitySet::of(&[Capability::KILL, Capability::BPF]);
         assert_eq!(some.to_string(), "CAP_KILL,CAP_BPF");
-        for set in [some, CapabilitySet::EMPTY, CapabilitySet::ALL, CapabilitySet::CONTAINER] {
-            assert_eq!(set.to_string().parse(), Ok(set));
-            let json = serde_json::to_string(&set).expect("a string");
-            assert_eq!(serde_json::from_str::<CapabilitySet>(&json).ok(), Some(set));
-        }
-        assert_eq!("kill, nope".parse::<CapabilitySet>().map_err(|e| e.given), Err("nope".into()));
+        assert_eq!(CapabilitySet::EMPTY.to_string(), NOTHING);
+        assert_eq!(CapabilitySet::ALL.to_string(), ALL);
     }
 
     #[test]
@@ -272,5 +238,7 @@ mod tests {
             assert_eq!(start.with(add, drop), Ok(expected), "+{add:?} -{drop:?}");
         }
         assert!(start.with(&["ALL"], &["SYS_ADMN"]).is_err());
+        let unknown = start.with(&["kill", "nope"], &[]);
+        assert_eq!(unknown.map_err(|error| error.given), Err("nope".into()));
     }
 }

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::exact::Exact;
 use crate::image::Digest;
 use crate::launch::TaskId;
 use crate::names::Names;
@@ -85,9 +84,6 @@ pub struct Container {
     /// Whether `root` is a copy that already has this container's host ids. Set by the runtime.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_root_shifted: bool,
-    /// All of it, by somebody else's description, instead of what is said above.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub exact: Option<Box<Exact>>,
     /// Its place in the cluster network, beside [`Network::Bridge`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlayPort>,
@@ -133,7 +129,6 @@ impl Container {
             shares: BTreeSet::new(),
             layer: None,
             is_root_shifted: false,
-            exact: None,
             overlay: None,
         }
     }

@@ -36,7 +36,6 @@ mod container;
 mod control;
 mod daemon;
 pub mod doctor;
-mod exact;
 mod frame;
 pub mod gpu;
 mod ids;
@@ -90,10 +89,6 @@ pub use container::{
 };
 pub use control::{Config, Opened, Runtime};
 pub use daemon::daemonize;
-pub use exact::{
-    Depth, Exact, FirstHold, Mounted, NamespaceKind, Node, NodeKind, PlainMount, PlainUser, Powers,
-    Privileges, Propagation, Share,
-};
 pub use inside::{COPIED_IN_PART, ExecError, pack, pack_plain};
 pub use keeper::{keeper_main, keeper_main_looking_every};
 pub use launch::{
@@ -104,8 +99,8 @@ pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;
 pub use order::{LOCK as KEEPER_LOCK, Recipient};
 pub use plan::{
-    Cover, ExactStep, Facts, IdMap, IdRange, Kernel, MapWriter, Namespaces, Owners, Plan, PlanFlaw,
-    Problem, Source, Special, Step, Tree, plan, vet,
+    Cover, Facts, IdMap, IdRange, Kernel, MapWriter, NamespaceKind, Namespaces, Owners, Plan,
+    PlanFlaw, Problem, Source, Special, Step, Tree, plan, vet,
 };
 pub use pressure::TaskGroup;
 pub use queued_log::QueuedLog;

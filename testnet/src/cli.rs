@@ -317,15 +317,6 @@ pub(crate) enum Command {
         testnet escape --bless          write down anew what a container sees\n\n\
         Exits with 1 if anything got out, or if a row cannot fail.")]
     Escape(Escape),
-    /// Try the public OCI validation suite on our runtime, and on crun and runc beside it
-    #[command(after_help = "Examples:\n  \
-        testnet oci-validate                    all of it: some minutes\n  \
-        testnet oci-validate --only-ours        without crun and runc\n  \
-        testnet oci-validate kill mounts        only these tests\n\n\
-        Takes root. The first time fetches the suite's source and a compiler from Debian,\n\
-        and keeps what it builds. Exits with 1 if anything fails on ours that is not in\n\
-        testnet/src/oci/suite/known.txt.")]
-    OciValidate(OciValidate),
     /// Be the switch of a fabric
     #[command(hide = true)]
     Switch,

@@ -18,7 +18,6 @@ pub(crate) mod isolate;
 pub(crate) mod kill;
 pub(crate) mod link;
 pub(crate) mod ls;
-pub(crate) mod oci_validate;
 pub(crate) mod partition;
 pub(crate) mod pause;
 pub(crate) mod play;
@@ -133,7 +132,6 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Crowd(args) => Ok(scale::crowd(args)),
         Command::Escape(args) => escape::run(args),
         Command::Exec(args) => exec::run(dir, args),
-        Command::OciValidate(args) => oci_validate::run(args),
         Command::Sim(args) => sim::run(args),
         Command::Vm(args) => vm::run(args),
         Command::StateWork(args) => bench::work(args),

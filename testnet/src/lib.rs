@@ -15,7 +15,6 @@ pub mod escape;
 pub mod fabric;
 #[cfg(feature = "state")]
 pub mod fuzz;
-pub mod oci;
 pub mod program;
 pub mod sim;
 pub mod sys;

@@ -21,7 +21,7 @@ pub mod power;
 mod qemu;
 mod report;
 pub mod suite;
-pub(crate) mod tool;
+mod tool;
 
 use std::ffi::OsString;
 use std::fs;

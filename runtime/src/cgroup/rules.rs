@@ -8,8 +8,6 @@
 use std::fmt;
 use std::os::fd::AsFd;
 
-use serde::{Deserialize, Serialize};
-
 use super::layout::{Controller, Version};
 use super::{CgroupError, Slot};
 use crate::sys::cgroup::{self as bpf, Instruction};
@@ -19,8 +17,7 @@ use crate::sys::cgroup::{self as bpf, Instruction};
 const RULES_MAX: usize = 256;
 
 /// What kind of device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceKind {
     /// Character devices.
     Char,
@@ -29,8 +26,7 @@ pub enum DeviceKind {
 }
 
 /// What may be done with it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Make its node, not open it.
     Make,
@@ -43,7 +39,7 @@ pub enum Access {
 }
 
 /// Allows something with some devices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceRule {
     /// Their kind.
     pub kind: DeviceKind,

@@ -53,9 +53,9 @@ const SYSCTLS: [&str; 6] = [
 ];
 const SYSCTLS_MORE: [&str; 2] = ["kernel.shmmni", "kernel.shm_rmid_forced"];
 
-pub(super) type Checked = Result<(), PlanFlaw>;
+type Checked = Result<(), PlanFlaw>;
 
-pub(super) fn flawed<T>(field: impl Into<String>, problem: Problem) -> Result<T, PlanFlaw> {
+fn flawed<T>(field: impl Into<String>, problem: Problem) -> Result<T, PlanFlaw> {
     Err(PlanFlaw::new(field, problem))
 }
 
@@ -80,10 +80,7 @@ pub(super) fn check(launch: &Launch) -> Checked {
     }
     match &launch.place {
         Place::Process(process) => check_process(process),
-        Place::Container(container) => match &container.exact {
-            Some(exact) => super::exact::check(container, exact),
-            None => check_container(container),
-        },
+        Place::Container(container) => check_container(container),
     }
 }
 
@@ -214,7 +211,7 @@ fn check_user(container: &Container) -> Checked {
     Ok(())
 }
 
-pub(super) fn check_hostname(name: &str) -> Checked {
+fn check_hostname(name: &str) -> Checked {
     let sound = (1..=HOSTNAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         && !name.starts_with(['-', '.']);
@@ -349,7 +346,7 @@ fn rlimit(field: &str, limit: &Rlimit) -> Checked {
     in_range(&format!("{field}.soft"), limit.soft, 0, limit.hard)
 }
 
-pub(super) fn path(field: &str, path: &Path) -> Checked {
+fn path(field: &str, path: &Path) -> Checked {
     let sound = path.is_absolute()
         && path.to_str().is_some_and(|text| text.len() <= PATH_BYTES && !text.contains('\0'))
         && path.components().all(|part| !matches!(part, Component::ParentDir));
@@ -362,6 +359,6 @@ fn in_range(field: &str, value: u64, least: u64, most: u64) -> Checked {
     if sound { Ok(()) } else { flawed(field, Problem::Range { value, least, most }) }
 }
 
-pub(super) fn at_most(field: &str, count: usize, most: usize) -> Checked {
+fn at_most(field: &str, count: usize, most: usize) -> Checked {
     if count <= most { Ok(()) } else { flawed(field, Problem::TooMany { count, most }) }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::check;
 use super::facts::Facts;
 use super::flaw::{PlanFlaw, Problem};
-use super::namespaces::Namespaces;
+use super::namespaces::{NamespaceKind, Namespaces};
 use super::step::{Cover, IdMap, MapWriter, Owners, Source, Special, Step, Tree};
 use super::{LANDLOCK_SCOPES, execute, terminal};
 use crate::capability::CapabilitySet;
@@ -14,7 +14,6 @@ use crate::container::{
     Access, Changes, Clocks, Container, IDS, Ids, Init, Mount, MountOptions, Network, Root,
     Seccomp, Sharing, SystemPaths,
 };
-use crate::exact::NamespaceKind;
 use crate::launch::{Launch, Start, User};
 
 /// Longest host name; a task's id may be longer.

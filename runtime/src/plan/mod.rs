@@ -15,7 +15,6 @@
 mod check;
 pub(crate) use self::check::is_volume_name;
 mod container;
-mod exact;
 mod facts;
 mod flaw;
 mod namespaces;
@@ -26,10 +25,9 @@ mod tests;
 use std::fmt;
 
 pub(crate) use container::id_map;
-pub use exact::ExactStep;
 pub use facts::{Facts, IdRange, Kernel};
 pub use flaw::{PlanFlaw, Problem};
-pub use namespaces::Namespaces;
+pub use namespaces::{NamespaceKind, Namespaces};
 pub use step::{Cover, IdMap, MapWriter, Owners, Source, Special, Step, Tree};
 
 use crate::launch::{Launch, Place, Process};
@@ -86,10 +84,7 @@ pub fn plan(launch: &Launch, facts: &Facts, id_base: u32) -> Result<Plan, PlanFl
     check::check(launch)?;
     let steps = match &launch.place {
         Place::Process(process) => of_process(launch, process, facts)?,
-        Place::Container(container) => match &container.exact {
-            Some(exact) => exact::steps(launch, container, exact, facts)?,
-            None => container::steps(launch, container, facts, id_base)?,
-        },
+        Place::Container(container) => container::steps(launch, container, facts, id_base)?,
     };
     Ok(Plan { steps })
 }
@@ -99,10 +94,6 @@ pub fn plan(launch: &Launch, facts: &Facts, id_base: u32) -> Result<Plan, PlanFl
 pub(crate) fn entry(launch: &Launch, facts: &Facts) -> Result<Plan, PlanFlaw> {
     check::check(launch)?;
     match &launch.place {
-        Place::Container(container) if container.exact.is_some() => {
-            let problem = "nothing enters a container made by another's description";
-            Err(PlanFlaw::new("container.exact", Problem::Launch(problem.to_owned())))
-        }
         Place::Container(container) => {
             Ok(Plan { steps: container::entry(launch, container, facts)? })
         }

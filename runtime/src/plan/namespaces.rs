@@ -2,7 +2,16 @@
 
 use std::fmt;
 
-use crate::exact::NamespaceKind;
+/// A namespace that a container can share with the host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamespaceKind {
+    /// Processes.
+    Pid,
+    /// Host name.
+    Uts,
+    /// Inter-process communication.
+    Ipc,
+}
 
 /// A set of namespaces, as the `CLONE_NEW*` flags of `linux/sched.h`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,14 +55,9 @@ impl Namespaces {
     /// The one of a kind.
     pub const fn of(kind: NamespaceKind) -> Self {
         Self(match kind {
-            NamespaceKind::User => libc::CLONE_NEWUSER as u32,
-            NamespaceKind::Mnt => libc::CLONE_NEWNS as u32,
             NamespaceKind::Pid => libc::CLONE_NEWPID as u32,
             NamespaceKind::Uts => libc::CLONE_NEWUTS as u32,
             NamespaceKind::Ipc => libc::CLONE_NEWIPC as u32,
-            NamespaceKind::Net => libc::CLONE_NEWNET as u32,
-            NamespaceKind::Cgroup => libc::CLONE_NEWCGROUP as u32,
-            NamespaceKind::Time => CLONE_NEWTIME as u32,
         })
     }
 

@@ -28,9 +28,9 @@ use super::report::{self, Failure};
 use super::special::System;
 use super::terminal::Terminal;
 use super::user::Found;
-use super::{IGNORED, Order, clocks, exact, fill, reaper, rlimit, root, special};
+use super::{IGNORED, Order, clocks, fill, reaper, rlimit, root, special};
 use crate::container::{MountOptions, Sharing};
-use crate::plan::{ExactStep, MapWriter, Namespaces, Plan, Step};
+use crate::plan::{MapWriter, Namespaces, Plan, Step};
 use crate::sys::clone::{self, Birth};
 use crate::sys::mount::{MountAttributes, Reach, set_attributes};
 use crate::sys::{self, Fork};
@@ -207,13 +207,6 @@ impl<'a> Chamber<'a> {
             Step::NoNewPrivileges => Ok(rustix::thread::set_no_new_privs(true)?),
             Step::OwnSockets => Ok(crate::landlock::keep_to_own_sockets()?),
             Step::FilterCalls(caps) => Ok(sys::seccomp::install(&crate::seccomp::program(*caps))?),
-            Step::Exact(step) => {
-                let inside = exact::Inside { root: &mut self.root, trees: self.trees };
-                match step {
-                    ExactStep::Dev => self.system.find_dev(root_of(&self.root)?),
-                    step => exact::perform(step, inside),
-                }
-            }
             Step::Hold => match report::hold(self.supervisor()?)? {
                 true => Ok(()),
                 false => sys::exit_now(127),

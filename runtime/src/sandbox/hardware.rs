@@ -15,8 +15,8 @@ use rustix::mount::MountAttrFlags;
 use crate::sys::mount::{Reach, change_attributes};
 
 pub(super) fn expose(dev: BorrowedFd<'_>, sys: BorrowedFd<'_>) -> io::Result<()> {
-    change_attributes(sys, (0, MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into()), 0, Reach::All)?;
-    change_attributes(dev, (0, MountAttrFlags::MOUNT_ATTR_NODEV.bits().into()), 0, Reach::This)?;
+    change_attributes(sys, (0, MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into()), Reach::All)?;
+    change_attributes(dev, (0, MountAttrFlags::MOUNT_ATTR_NODEV.bits().into()), Reach::This)?;
     let host = Path::new("/dev");
     let file_system = host.metadata()?.dev();
     let mut pending = vec![PathBuf::new()];

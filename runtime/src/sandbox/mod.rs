@@ -24,7 +24,6 @@ mod chamber;
 mod changes;
 mod clocks;
 mod entry;
-mod exact;
 mod fill;
 mod hardware;
 mod held;

@@ -15,7 +15,6 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::chamber::Chamber;
 use super::changes::{CHANGES, prepare_changes};
-use super::exact;
 use super::held::Held;
 use super::place::is_procfs;
 use super::program::Program;
@@ -23,9 +22,7 @@ use super::report::{self, Failure, Heard, Outcome};
 use super::standby::{self, Standby};
 use super::{Connect, NotStarted, Order, Spawned, rlimit, special};
 use crate::container::Access;
-use crate::exact::Depth;
-
-use crate::plan::{ExactStep, IdMap, MapWriter, Namespaces, Owners, Plan, Source, Step, Tree};
+use crate::plan::{IdMap, MapWriter, Namespaces, Owners, Plan, Source, Step, Tree};
 use crate::sys::clone;
 use crate::sys::mount::{MountAttributes, Reach, change_attributes, set_attributes};
 use crate::sys::{self, Fork};
@@ -41,8 +38,8 @@ struct Outside<'a> {
     order: &'a Order<'a>,
     /// What `Open` opened, in its order; none for a file that is not there.
     trees: Vec<Option<OwnedFd>>,
-    /// Namespaces that were left for those the process is to be born in.
-    homes: Vec<(LinkNameSpaceType, OwnedFd)>,
+    /// The supervisor's own network namespace, while it is in another task's.
+    own_network: Option<OwnedFd>,
     proc: OwnedFd,
 }
 
@@ -72,7 +69,7 @@ pub(super) fn spawn(
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let proc = rustix::fs::open("/proc", flags, Mode::empty())
         .map_err(|error| system("cannot open /proc", error))?;
-    let mut outside = Outside { plan, order: &order, trees: Vec::new(), homes: Vec::new(), proc };
+    let mut outside = Outside { plan, order: &order, trees: Vec::new(), own_network: None, proc };
     let mut steps = plan.steps().iter().enumerate();
     let (at, namespaces) = loop {
         match steps.next() {
@@ -80,7 +77,7 @@ pub(super) fn spawn(
             Some((at, step)) => {
                 let done = outside.before(step);
                 if done.is_err() {
-                    let _ = outside.go_home();
+                    let _ = outside.leave_network();
                 }
                 done.map_err(|failure| failed(at, failure))?;
             }
@@ -98,7 +95,7 @@ pub(super) fn spawn(
             (pid, Made::Now(socket))
         }
     };
-    let mut done = outside.go_home().map_err(|failure| (at, failure));
+    let mut done = outside.leave_network().map_err(|failure| (at, failure));
     let mut child = Child { pid, made: &made, users: None, mounts: None };
     for (at, step) in steps.take_while(|(_, step)| step.is_supervisors()) {
         done = done.and_then(|()| {
@@ -156,7 +153,7 @@ impl Outside<'_> {
         let ((socket, theirs), (side, birth)) = match forked {
             Ok(forked) => forked,
             Err(failure) => {
-                let _ = self.go_home();
+                let _ = self.leave_network();
                 return Err(failure);
             }
         };
@@ -182,18 +179,13 @@ impl Outside<'_> {
             Step::JoinNetwork => {
                 let other = self.order.network_of;
                 let other = other.ok_or_else(|| Failure::because("the other task does not run"))?;
-                self.visit(other, LinkNameSpaceType::Network, "self/ns/net")?;
+                self.join_network(other)?;
                 // The network belongs to the other's root, so ours could bind no low port.
                 // Kernels before 4.11 have no such switch.
                 let switch =
                     rustix::fs::openat(&self.proc, LOW_PORTS, OFlags::WRONLY, Mode::empty());
                 let _ = switch.map(|switch| rustix::io::write(&switch, b"0"));
                 Ok(())
-            }
-            Step::Exact(ExactStep::Join(kind, path)) => {
-                let (kind, own) = exact::namespace(*kind)?;
-                let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
-                self.visit(file.as_fd(), kind, own)
             }
             _ => Err(Failure::because("this is not the supervisor's to do")),
         }
@@ -270,15 +262,6 @@ impl Outside<'_> {
             Source::Sysfs => {
                 return Ok(Some(special::make("sysfs", &[], special::STILL_READ_ONLY)?));
             }
-            Source::Plain(source, _) => open_host(source, path)?,
-            Source::Namespace(file) => {
-                let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-                return Ok(Some(rustix::fs::open(file, flags, Mode::empty())?));
-            }
-            Source::Procs(file) => {
-                let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-                return Ok(Some(rustix::fs::open(file, flags, Mode::empty())?));
-            }
             Source::Text(name) => match open_text(self.order.dir, name) {
                 Err(Errno::NOENT) => return Ok(None),
                 found => found?,
@@ -289,20 +272,13 @@ impl Outside<'_> {
             return Ok(Some(source));
         }
         let clone = clone_tree(source.as_fd(), reach(&tree.source))?;
-        if matches!(tree.source, Source::Plain(..)) {
-            return Ok(Some(clone));
-        }
         if tree.options.is_staged {
             let (base, (uid, gid)) = (self.order.launch.id_base().unwrap_or(0), tree.options.owner);
             let (uid, gid) = (Uid::from_raw(base + uid), Gid::from_raw(base + gid));
             crate::volume::ownership::give(&source, uid, gid)?;
             // The flag is locked where the agent itself runs in a user namespace.
-            let _ = change_attributes(
-                clone.as_fd(),
-                (0, MountAttributes::NO_EXEC.bits()),
-                0,
-                Reach::This,
-            );
+            let _ =
+                change_attributes(clone.as_fd(), (0, MountAttributes::NO_EXEC.bits()), Reach::This);
         }
         if tree.owners == Owners::Disk {
             set_attributes(clone.as_fd(), attributes(tree), None, reach(&tree.source))?;
@@ -364,28 +340,19 @@ impl Outside<'_> {
         }
     }
 
-    /// Enters a namespace that the process shall be born in, and remembers the way home.
-    fn visit(
-        &mut self,
-        other: BorrowedFd<'_>,
-        kind: LinkNameSpaceType,
-        own: &str,
-    ) -> Result<(), Failure> {
+    /// Enters the network namespace in which the process is to be created.
+    fn join_network(&mut self, other: BorrowedFd<'_>) -> Result<(), Failure> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-        let home = rustix::fs::openat(&self.proc, own, flags, Mode::empty())?;
-        move_into_link_name_space(other, Some(kind))?;
-        self.homes.push((kind, home));
+        let own = rustix::fs::openat(&self.proc, "self/ns/net", flags, Mode::empty())?;
+        move_into_link_name_space(other, Some(LinkNameSpaceType::Network))?;
+        self.own_network = Some(own);
         Ok(())
     }
 
-    fn go_home(&mut self) -> Result<(), Failure> {
-        let homes = self.homes.drain(..);
-        // Each is tried: one that fails must not keep us from the others.
-        let mut done = Ok(());
-        for (kind, home) in homes {
-            done = done.and(move_into_link_name_space(home.as_fd(), Some(kind)));
-        }
-        Ok(done?)
+    /// Returns to the supervisor's own network namespace, if it left it.
+    fn leave_network(&mut self) -> Result<(), Failure> {
+        let Some(own) = self.own_network.take() else { return Ok(()) };
+        Ok(move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
     /// A file of `/proc/PID`; the process is our unreaped child, so it is this one.
@@ -467,7 +434,7 @@ pub(super) fn clone_tree(source: BorrowedFd<'_>, reach: Reach) -> Result<OwnedFd
 /// Whether mounts below a source come with it.
 pub(super) fn reach(source: &Source) -> Reach {
     match source {
-        Source::Host(_) | Source::Plain(_, Depth::All) => Reach::All,
+        Source::Host(_) => Reach::All,
         _ => Reach::This,
     }
 }

@@ -227,7 +227,37 @@ impl System {
 
     /// Covers what is there of these paths.
     pub(super) fn cover(&self, how: Cover, paths: &[String]) -> Result<(), Failure> {
-        cover(how, paths, |path| self.open(path))
+        // What hides directories, and what files: made once, and copied from where they are.
+        let (mut empty, mut null) = (None, None);
+        for path in paths {
+            let place = match self.open(path) {
+                Err(Errno::NOENT | Errno::NOTDIR) => continue,
+                place => place.map_err(Failure::at(path))?,
+            };
+            let kind = match how {
+                Cover::ReadOnly => {
+                    let same = clone_tree(place.as_fd(), Reach::All)?;
+                    let read_only = MountAttributes::READ_ONLY;
+                    set_attributes(same.as_fd(), read_only, None, Reach::All).map_err(|error| {
+                        Failure::at(path)(Errno::from_io_error(&error).unwrap_or(Errno::IO))
+                    })?;
+                    attach(same.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
+                    continue;
+                }
+                Cover::Hidden => kind(&place)?,
+            };
+            let first = if kind == Kind::File { &mut null } else { &mut empty };
+            let cover = match (first.as_ref().map(OwnedFd::as_fd), kind) {
+                (Some(first), _) => clone_tree(first, Reach::This)?,
+                (None, Kind::File) => host_device("null")?,
+                (None, Kind::Directory) => {
+                    make("tmpfs", &[("size", "4096".to_owned())], STILL_READ_ONLY)?
+                }
+            };
+            attach(cover.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
+            first.get_or_insert(cover);
+        }
+        Ok(())
     }
 
     /// What is at a path below `/proc` or `/sys`.
@@ -266,54 +296,9 @@ impl System {
         Ok(())
     }
 
-    /// `/dev` and its terminals of a root that somebody else's description made.
-    pub(super) fn find_dev(&mut self, root: BorrowedFd<'_>) -> Result<(), Failure> {
-        self.dev = Some(place::open(root, Path::new("/dev"), OFlags::PATH | OFlags::DIRECTORY)?);
-        self.find_terminals(root)
-    }
-
     fn proc(&self) -> Result<BorrowedFd<'_>, Failure> {
         self.proc.as_ref().map(AsFd::as_fd).ok_or_else(|| Failure::because("there is no /proc yet"))
     }
-}
-
-/// Covers what is there of these paths, as `open` finds it.
-pub(super) fn cover(
-    how: Cover,
-    paths: &[String],
-    open: impl Fn(&str) -> Result<OwnedFd, Errno>,
-) -> Result<(), Failure> {
-    // What hides directories, and what files: made once, and copied from where they are.
-    let (mut empty, mut null) = (None, None);
-    for path in paths {
-        let place = match open(path) {
-            Err(Errno::NOENT | Errno::NOTDIR) => continue,
-            place => place.map_err(Failure::at(path))?,
-        };
-        let kind = match how {
-            Cover::ReadOnly => {
-                let same = clone_tree(place.as_fd(), Reach::All)?;
-                let read_only = MountAttributes::READ_ONLY;
-                set_attributes(same.as_fd(), read_only, None, Reach::All).map_err(|error| {
-                    Failure::at(path)(Errno::from_io_error(&error).unwrap_or(Errno::IO))
-                })?;
-                attach(same.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
-                continue;
-            }
-            Cover::Hidden => kind(&place)?,
-        };
-        let first = if kind == Kind::File { &mut null } else { &mut empty };
-        let cover = match (first.as_ref().map(OwnedFd::as_fd), kind) {
-            (Some(first), _) => clone_tree(first, Reach::This)?,
-            (None, Kind::File) => host_device("null")?,
-            (None, Kind::Directory) => {
-                make("tmpfs", &[("size", "4096".to_owned())], STILL_READ_ONLY)?
-            }
-        };
-        attach(cover.as_fd(), place.as_fd()).map_err(Failure::at(path))?;
-        first.get_or_insert(cover);
-    }
-    Ok(())
 }
 
 fn dev(dev: &Option<OwnedFd>) -> Result<BorrowedFd<'_>, Failure> {

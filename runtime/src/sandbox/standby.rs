@@ -33,7 +33,7 @@ use super::report::{Failure, NO_STEP};
 use super::{Order, Spawned};
 use crate::cgroup::Joining;
 use crate::launch::Launch;
-use crate::plan::{ExactStep, Facts, Namespaces, Plan, Step};
+use crate::plan::{Facts, Namespaces, Plan, Step};
 use crate::proc::ProcessMark;
 use crate::sys;
 use crate::sys::clone::{self, Birth};
@@ -93,7 +93,7 @@ pub(super) fn container(plan: &Plan, launch: &Launch, facts: &Facts) -> Option<A
     // of all on it, or must tell its supervisor more than that it runs.
     let is_unfit = |step: &Step| {
         let keeps = matches!(step, Step::Hold | Step::Reaper | Step::Fill { .. });
-        let scores = matches!(step, Step::ScoreIt(_) | Step::Exact(ExactStep::OomScore(_)));
+        let scores = matches!(step, Step::ScoreIt(_));
         keeps || scores || matches!(step, Step::OwnClocks | Step::Terminal { .. })
     };
     let steps = plan.steps();

@@ -123,6 +123,7 @@ impl Program {
 }
 
 /// What [`Program::words`] gave. The kernel checks every program it is given.
+#[cfg(test)]
 impl From<Vec<u64>> for Program {
     fn from(words: Vec<u64>) -> Self {
         Self(words)

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::group::Group;
 use crate::cgroup::{Access as DeviceAccess, DeviceKind, DeviceRule};
-use crate::container::{Access, Container, Ids, Sharing};
+use crate::container::{Access, Ids, Sharing};
 use crate::launch::{Launch, Place};
 use crate::order;
 
@@ -36,9 +36,6 @@ const USUAL: [(u32, Option<u32>); 9] = [
 /// The rules of a launch; none if it needs none.
 fn rules(launch: &Launch) -> Result<Option<Vec<DeviceRule>>, String> {
     let Place::Container(container) = &launch.place else { return Ok(None) };
-    if let Some(exact) = &container.exact {
-        return Ok(exact.devices.clone());
-    }
     let has_all = container.shares.contains(&Sharing::Hardware);
     if has_all || (container.devices.is_empty() && container.ids == Ids::Own) {
         return Ok(None);
@@ -96,13 +93,8 @@ pub(super) fn restrict(group: &mut Group, launch: &Launch) -> Result<(), String>
     }
 }
 
-/// Whether a device is given for less than writing, or a list is to the letter.
+/// Whether a device is given for reading only.
 fn reads_only(launch: &Launch) -> bool {
-    let read = |container: &Container| {
-        if let Some(exact) = &container.exact {
-            return exact.devices.is_some();
-        }
-        container.devices.iter().any(|device| device.access == Access::Read)
-    };
-    matches!(&launch.place, Place::Container(container) if read(container))
+    let Place::Container(container) = &launch.place else { return false };
+    container.devices.iter().any(|device| device.access == Access::Read)
 }

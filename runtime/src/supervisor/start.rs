@@ -291,7 +291,7 @@ impl Supervisor {
         };
         let writers = match launch.streams {
             Streams::Logged | Streams::Input => Some([ends.stdout, ends.stderr]),
-            Streams::Terminal { .. } | Streams::Of { .. } => None,
+            Streams::Terminal { .. } => None,
         };
         Ok(Begun { task, mark, ours, writers, log, mounts, ports, held })
     }

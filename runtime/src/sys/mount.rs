@@ -71,15 +71,13 @@ pub(crate) fn set_attributes(
     )
 }
 
-/// Sets some attributes, given as `MOUNT_ATTR_*`, and clears others; changes how a mount
-/// is joined to others, given as `MS_SHARED` and its like, unless that is 0.
+/// Sets some attributes, given as `MOUNT_ATTR_*`, and clears others. Propagation is unchanged.
 pub(crate) fn change_attributes(
     mount: BorrowedFd<'_>,
     (set, clear): (u64, u64),
-    propagation: c_ulong,
     reach: Reach,
 ) -> io::Result<()> {
-    change(mount, Attributes { set, clear, propagation, namespace: 0 }, reach)
+    change(mount, Attributes { set, clear, propagation: 0, namespace: 0 }, reach)
 }
 
 fn change(mount: BorrowedFd<'_>, wanted: Attributes, reach: Reach) -> io::Result<()> {

@@ -76,6 +76,17 @@ async fn a_held_task_is_stopped_at_once_whatever_the_grace() {
 }
 
 #[tokio::test]
+async fn a_held_task_can_be_killed_by_a_signal() {
+    if !containers() {
+        return;
+    }
+    let mut stage = Stage::set().await;
+    hold(&stage, "t").await;
+    stage.runtime.signal(&id("t"), 9, runtime::Recipient::Main).await.expect("sent");
+    assert_eq!(stage.end("t").await, End::Signalled { signal: 9 });
+}
+
+#[tokio::test]
 async fn it_waits_through_the_death_of_agent_and_keeper() {
     if !containers() {
         return;

@@ -34,8 +34,8 @@ pub(crate) fn hosts_ids() -> bool {
     root
 }
 
-/// Whether what only a runtime of root does can be done here: it connects networks, and
-/// makes containers by another's description. Says so if not.
+/// Whether what only a runtime of root does can be done here: it connects networks.
+/// Says so if not.
 pub(crate) fn root_user() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {

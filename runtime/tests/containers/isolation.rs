@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use runtime::{Clocks, Ids, Init, Network, Streams};
+use runtime::{Clocks, Ids, Init, Network, Sharing, Streams};
 
 use crate::image::{Image, containers, granted, hosts_ids, many_ids, refused, root_of, told};
 use crate::stage::Stage;
@@ -136,6 +136,46 @@ async fn its_powers_are_dockers_and_cannot_grow() {
         CapEff: 0000000000000000\nCapBnd: 0000000000000400\nCapAmb: 0000000000000000\n\
         NoNewPrivs: 1\nSeccomp: 2\n";
     assert_eq!(text, wanted);
+}
+
+#[tokio::test]
+async fn added_groups_and_setuid_apply_and_system_calls_stay_filtered() {
+    if !many_ids() {
+        return;
+    }
+    let mut stage = Stage::set().await;
+    let image = Image::of(&stage);
+    let script = "grep -E '^(Groups|NoNewPrivs|Seccomp:)' /proc/self/status | tr '\\t' ' '";
+    let launch = image.script("t", script, |container| {
+        container.user = "app".into();
+        container.groups = vec!["wheel".into(), "99".into()];
+        container.setuid = true;
+    });
+    let wanted = "Groups: 10 44 99 1001 \nNoNewPrivs: 0\nSeccomp: 2\n";
+    assert_eq!(told(&mut stage, launch).await, wanted);
+}
+
+#[tokio::test]
+async fn only_the_requested_namespace_is_shared_with_the_host() {
+    if !hosts_ids() {
+        return;
+    }
+    let mut stage = Stage::set().await;
+    let image = Image::of(&stage);
+    let kinds = [("pid", Sharing::Pid), ("ipc", Sharing::Ipc), ("uts", Sharing::Uts)];
+    let script = "for kind in pid ipc uts; do readlink /proc/self/ns/$kind; done";
+    for (shared, sharing) in kinds {
+        let launch = image.script(shared, script, |container| {
+            container.ids = Ids::Host;
+            container.shares.insert(sharing);
+        });
+        let links = told(&mut stage, launch).await;
+        assert_eq!(links.lines().count(), kinds.len(), "{links}");
+        for ((kind, _), link) in kinds.into_iter().zip(links.lines()) {
+            let host = fs::read_link(format!("/proc/self/ns/{kind}")).expect("a link");
+            assert_eq!(host.to_str() == Some(link), kind == shared, "sharing {shared}: {link}");
+        }
+    }
 }
 
 #[tokio::test]

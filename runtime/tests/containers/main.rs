@@ -11,7 +11,6 @@ mod stage;
 mod ahead;
 mod devices;
 mod escapes;
-mod exact;
 mod files;
 mod hangs;
 mod held;

@@ -37,6 +37,24 @@ async fn tasks_of_one_network_talk_on_its_loopback_and_others_do_not() {
 }
 
 #[tokio::test]
+async fn the_supervisor_returns_to_its_own_network() {
+    if !root_user() {
+        return;
+    }
+    let stage = Stage::set().await;
+    let image = Image::of(&stage);
+    let holder = stage.launch(image.script("holder", "sleep 600", |_| {})).await.expect("started");
+    let member = image.script("member", "sleep 600", of("holder"));
+    let member = stage.launch(member).await.expect("started");
+    let status = fs::read_to_string(format!("/proc/{member}/status")).expect("a status");
+    let supervisor = status.lines().find_map(|line| line.strip_prefix("PPid:")).expect("a parent");
+    let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).expect("a link");
+    assert_eq!(network(&member.to_string()), network(&holder.to_string()));
+    assert_ne!(network(&member.to_string()), network("self"));
+    assert_eq!(network(supervisor.trim()), network("self"));
+}
+
+#[tokio::test]
 async fn the_network_lives_until_the_last_of_its_tasks_ends() {
     if !root_user() {
         return;

@@ -233,22 +233,6 @@ pub(crate) struct Escape {
     pub(crate) starling: Option<PathBuf>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct OciValidate {
-    /// Tests to run [default: all]
-    #[arg(value_name = "TEST")]
-    pub(crate) tests: Vec<String>,
-    /// Our OCI runtime [default: the one beside this program]
-    #[arg(long, value_name = "PATH")]
-    pub(crate) oci: Option<PathBuf>,
-    /// Not on crun and runc
-    #[arg(long)]
-    pub(crate) only_ours: bool,
-    /// Where the suite is kept [default: target/oci-validation]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) cache: Option<PathBuf>,
-}
-
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Isolator {
     /// Ours
