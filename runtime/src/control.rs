@@ -28,7 +28,7 @@ use crate::call::Caller;
 use crate::cgroup::{Tree, Usage};
 use crate::image::Images;
 use crate::keeper;
-use crate::launch::{Event, Found, FoundState, Hold, Launch, StartFault, TaskId};
+use crate::launch::{Event, Found, FoundState, Launch, StartFault, TaskId};
 use crate::loans::{LoanError, Loans};
 use crate::log::{LogError, LogReader, LogRequest};
 use crate::mend::mend;
@@ -273,17 +273,6 @@ impl Runtime {
     /// Replaces the limits of a running task.
     pub async fn set_limits(&self, id: &TaskId, limits: crate::Limits) -> Result<(), ControlError> {
         self.tell(id, Command::Limit(limits.into())).await
-    }
-
-    /// Lets a held task go on: to its program, or to where it is held next. Refused, with
-    /// the reason, if its program cannot be run; then the task has ended.
-    pub async fn start(&self, id: &TaskId) -> Result<Hold, ControlError> {
-        attach::ask(&self.0.shared, id, &Command::Start).await.map(|(_, hold)| hold)
-    }
-
-    /// Whether a task is held.
-    pub async fn hold(&self, id: &TaskId) -> Result<Hold, ControlError> {
-        attach::ask(&self.0.shared, id, &Command::AskHeld).await.map(|(_, hold)| hold)
     }
 
     /// Lets a paused task go on.

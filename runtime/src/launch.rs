@@ -127,9 +127,8 @@ pub enum Start {
     /// As soon as all is made for it.
     #[default]
     AtOnce,
-    /// When [`start`](crate::Runtime::start) says so: its process waits, with all made for
-    /// it, right before its program. Of containers only: a plain process is not there
-    /// before its program is.
+    /// Never: the container is set up, and its process waits until it is stopped. A plain
+    /// process cannot be held, because it does not exist before its program does.
     Held,
 }
 
@@ -138,15 +137,6 @@ impl Start {
     fn is_at_once(&self) -> bool {
         *self == Self::AtOnce
     }
-}
-
-/// Whether a task waits before its program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// It does.
-    Held,
-    /// Its program runs.
-    Released,
 }
 
 /// What a plain process is told apart by.

@@ -92,8 +92,8 @@ pub use daemon::daemonize;
 pub use inside::{COPIED_IN_PART, ExecError, pack, pack_plain};
 pub use keeper::{keeper_main, keeper_main_looking_every};
 pub use launch::{
-    BadTaskId, End, Event, Found, FoundState, Hold, Home, Launch, LaunchFlaw, Place, Process,
-    Rlimit, Start, StartFault, Streams, TaskId, TimeLimit, User,
+    BadTaskId, End, Event, Found, FoundState, Home, Launch, LaunchFlaw, Place, Process, Rlimit,
+    Start, StartFault, Streams, TaskId, TimeLimit, User,
 };
 pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;

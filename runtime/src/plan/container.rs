@@ -456,7 +456,7 @@ impl Planner<'_> {
         if !self.container.setuid {
             self.then(Step::NoNewPrivileges);
         }
-        // The filter comes last, so that it need not allow what waiting takes.
+        // Before the filter, so that the filter need not allow what waiting takes.
         if self.launch.start == Start::Held {
             self.then(Step::Hold);
         }

@@ -311,7 +311,7 @@ pub enum Step {
     OwnSockets,
     /// May make only the system calls of the default profile, given these powers.
     FilterCalls(CapabilitySet),
-    /// Waits until its supervisor is told to let it go on.
+    /// Waits until it is stopped. No later step is done.
     Hold,
     /// Runs the program.
     Execute(String),
@@ -466,7 +466,7 @@ impl fmt::Display for Step {
             Self::Apart => f.write_str("renounce the processes outside"),
             Self::OwnSockets => f.write_str("renounce the host's abstract sockets"),
             Self::FilterCalls(_) => f.write_str("filter system calls"),
-            Self::Hold => f.write_str("wait for the order to start"),
+            Self::Hold => f.write_str("wait until it is stopped"),
             Self::Execute(program) => write!(f, "execute {}", without_arguments(program)),
         }
     }

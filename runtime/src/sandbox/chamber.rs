@@ -207,10 +207,10 @@ impl<'a> Chamber<'a> {
             Step::NoNewPrivileges => Ok(rustix::thread::set_no_new_privs(true)?),
             Step::OwnSockets => Ok(crate::landlock::keep_to_own_sockets()?),
             Step::FilterCalls(caps) => Ok(sys::seccomp::install(&crate::seccomp::program(*caps))?),
-            Step::Hold => match report::hold(self.supervisor()?)? {
-                true => Ok(()),
-                false => sys::exit_now(127),
-            },
+            Step::Hold => {
+                report::hold(self.supervisor()?)?;
+                sys::exit_now(127)
+            }
             _ => Err(Failure::because("this is not the process's to do")),
         }
     }

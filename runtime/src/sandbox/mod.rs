@@ -26,7 +26,6 @@ mod clocks;
 mod entry;
 mod fill;
 mod hardware;
-mod held;
 mod outside;
 mod place;
 mod process;
@@ -49,7 +48,6 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 
 pub(crate) use changes::{CHANGES, forget_changes, make_changes, unmake_changes};
 pub(crate) use entry::enter;
-pub(crate) use held::Held;
 pub(crate) use outside::{end, map_by_helpers};
 pub(crate) use special::sealed_null;
 pub(crate) use standby::{Ahead, Standby};
@@ -135,8 +133,8 @@ pub(crate) struct Spawned {
     /// process is seen some 0.3 ms sooner, because it does not have to unmount all;
     /// so close it after the end is told, and before anything of the task is removed.
     pub(crate) mounts: Option<OwnedFd>,
-    /// By which it is let go, if it waits before its program.
-    pub(crate) held: Option<Held>,
+    /// The socket on which a held process waits. It exits when this closes.
+    pub(crate) held: Option<OwnedFd>,
 }
 
 impl Spawned {

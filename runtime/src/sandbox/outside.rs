@@ -15,7 +15,6 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::chamber::Chamber;
 use super::changes::{CHANGES, prepare_changes};
-use super::held::Held;
 use super::place::is_procfs;
 use super::program::Program;
 use super::report::{self, Failure, Heard, Outcome};
@@ -121,8 +120,7 @@ pub(super) fn spawn(
             Err(failed(at, failure))
         }
         Ok(Heard { outcome, terminal, .. }) => {
-            let is_held = matches!(outcome, Outcome::Held);
-            let held = is_held.then(|| Held { socket, plan: plan.clone() });
+            let held = matches!(outcome, Outcome::Held).then_some(socket);
             Ok(Spawned { ahead, terminal, mounts, held, ..Spawned::of(pid) })
         }
         Err((at, failure)) => {

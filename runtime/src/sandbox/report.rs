@@ -133,11 +133,10 @@ pub(super) fn send_process(socket: BorrowedFd<'_>, process: Pid) -> Result<(), E
     rustix::net::send(socket, &[PROCESS, a, b, c, d], SendFlags::NOSIGNAL).map(drop)
 }
 
-/// Tells the supervisor that all is made, and waits until it may go on. False if nobody
-/// is there any more to say so.
-pub(super) fn hold(socket: BorrowedFd<'_>) -> Result<bool, Errno> {
+/// Tells the supervisor that the container is set up, and waits until the supervisor is gone.
+pub(super) fn hold(socket: BorrowedFd<'_>) -> Result<(), Errno> {
     rustix::net::send(socket, &[HELD], SendFlags::NOSIGNAL)?;
-    await_go(socket)
+    await_go(socket).map(drop)
 }
 
 /// Waits until the supervisor lets go. False if it is gone, or has given up.

@@ -18,10 +18,9 @@ use super::input::Input;
 use super::kin;
 use super::pump::Pump;
 use super::signals::Signals;
-use crate::launch::{End, Hold, Launch};
+use crate::launch::{End, Launch};
 use crate::order::{self, Command, Done, Recipient, Report, shorten};
 use crate::proc::ProcessMark;
-use crate::sandbox::{Held, NotStarted};
 use crate::sys;
 
 /// Grace of a stop that came without an order, from somebody's `kill`.
@@ -106,8 +105,8 @@ pub(super) struct Running<'a> {
     pub(super) desk: Desk,
     pub(super) fate: Fate,
     pub(super) alarm: &'a Alarm,
-    /// By which it is let go, until it was.
-    pub(super) held: Option<Held>,
+    /// The socket on which a held process waits. It exits when this closes.
+    pub(super) held: Option<OwnedFd>,
 }
 
 /// What is going to happen to it, or has.
@@ -129,8 +128,6 @@ pub(super) struct Fate {
     snapshot: Option<(Instant, bool)>,
     /// It has lived for a while.
     is_settled: bool,
-    /// It was held, and its program could not be run.
-    not_started: Option<NotStarted>,
 }
 
 /// What is left to tell.
@@ -194,9 +191,6 @@ impl Running<'_> {
     }
 
     fn end(&self, status: WaitStatus) -> End {
-        if let Some(NotStarted { fault, reason }) = &self.fate.not_started {
-            return End::NotStarted { fault: *fault, reason: shorten(reason.clone()) };
-        }
         let killed = status.terminating_signal() == Some(Signal::KILL.as_raw());
         match (status.exit_status(), status.terminating_signal()) {
             _ if self.fate.is_timed_out => End::TimedOut,
@@ -325,7 +319,6 @@ impl Running<'_> {
                 Heard::Command(command) => {
                     let is_attach = command == Command::Attach;
                     let done = match self.obey(command) {
-                        Ok(()) if self.held.is_some() => Done::Held,
                         Ok(()) => Done::Obeyed,
                         Err(reason) => Done::Refused { reason: shorten(reason) },
                     };
@@ -370,33 +363,11 @@ impl Running<'_> {
             Command::EndSnapshot => self.end_snapshot()?,
             Command::Resume => self.thaw()?,
             Command::Limit(limits) => self.group.change_limits(&limits)?,
-            Command::Start => self.start()?,
-            Command::AskHeld => {}
+            Command::Start | Command::AskHeld => return Err("unsupported command".to_owned()),
             Command::Attach if self.input.is_open() => {}
             Command::Attach => return Err("its standard input is not open".to_owned()),
         }
         Ok(())
-    }
-
-    /// Lets a held task go on.
-    fn start(&mut self) -> Result<(), String> {
-        let held = self.held.take().ok_or("it is not held: it was started already")?;
-        if self.fate.is_paused {
-            self.held = Some(held);
-            return Err("it is paused; unpause it first".to_owned());
-        }
-        match held.release() {
-            Ok(Hold::Released) => Ok(()),
-            Ok(Hold::Held) => {
-                self.held = Some(held);
-                Ok(())
-            }
-            Err(not_started) => {
-                let reason = not_started.reason.clone();
-                self.fate.not_started = Some(not_started);
-                Err(reason)
-            }
-        }
     }
 
     /// Obeys an order to stop. A second one can only shorten the grace.

@@ -32,7 +32,7 @@ use crate::order::{self, Reply, Report};
 use crate::proc::ProcessMark;
 use crate::record::SCRATCH;
 use crate::record::{Claim, StateFile};
-use crate::sandbox::{self, Held, NotStarted, Spawned};
+use crate::sandbox::{self, NotStarted, Spawned};
 use crate::shipped;
 use crate::sys;
 use crate::volume;
@@ -57,7 +57,7 @@ struct Begun {
     mounts: Option<OwnedFd>,
     /// The host's ports that lead to it, which are its as long as it runs.
     ports: Ports,
-    held: Option<Held>,
+    held: Option<OwnedFd>,
 }
 
 /// Why a launch is not ours.
