@@ -168,7 +168,7 @@ pub(crate) fn examine_end(
 }
 
 fn interrupted(reason: &str) -> End {
-    End::NotStarted { fault: StartFault::Interrupted, reason: reason.to_owned() }
+    End::NotStarted { fault: StartFault::Interrupted, reason: reason.to_owned(), detail: None }
 }
 
 fn lost(

@@ -192,20 +192,21 @@ impl Runtime {
         let lent = if takes_time {
             let mut lending = tokio::task::spawn_blocking(lend);
             tokio::select! {
-                lent = &mut lending => lent.map_err(io::Error::other),
-                () = underway.stopped() => {
-                    let (shared, id) = (Arc::clone(shared), id.clone());
-                    self.go_on(async move {
-                        let _ = lending.await;
-                        shared.loans.take_back(&id);
-                        shared.release(&id);
-                    });
-                    return Err(LaunchError::NotStarted {
-                        fault: StartFault::Interrupted,
-                        reason: watch::STOPPED.to_owned(),
-                    });
-                }
-            }
+                            lent = &mut lending => lent.map_err(io::Error::other),
+                            () = underway.stopped() => {
+                                let (shared, id) = (Arc::clone(shared), id.clone());
+                                self.go_on(async move {
+                                    let _ = lending.await;
+                                    shared.loans.take_back(&id);
+                                    shared.release(&id);
+                                });
+                                return Err(LaunchError::NotStarted {
+                                    fault: StartFault::Interrupted,
+                                    reason: watch::STOPPED.to_owned(),
+            detail: None,
+                                });
+                            }
+                        }
         } else {
             Ok(lend())
         };
@@ -216,6 +217,7 @@ impl Runtime {
                     _ => StartFault::System,
                 },
                 reason: error.to_string(),
+                detail: error.detail(),
             }),
             Err(source) => Err(LaunchError::Io { id: id.clone(), source }),
         };

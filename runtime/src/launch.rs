@@ -4,6 +4,8 @@
 //! A [`Launch`] is checked once, before anything is created for it, so that the
 //! keeper and its forks never meet a request they must refuse halfway.
 
+mod detail;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -11,6 +13,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::detail::{StartCause, StartDetail};
 use crate::cgroup::Limits;
 use crate::container::Container;
 use crate::image::Digest;
@@ -462,6 +465,9 @@ pub enum End {
         fault: StartFault,
         /// The failure in words.
         reason: String,
+        /// The cause and the field, if one field of the launch is responsible.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        detail: Option<Box<StartDetail>>,
     },
     /// It ran, it is gone, and nobody saw how.
     Lost {

@@ -93,7 +93,7 @@ pub use inside::{COPIED_IN_PART, ExecError, pack, pack_plain};
 pub use keeper::{keeper_main, keeper_main_looking_every};
 pub use launch::{
     BadTaskId, End, Event, Found, FoundState, Home, Launch, LaunchFlaw, Place, Process, Rlimit,
-    Start, StartFault, Streams, TaskId, TimeLimit, User,
+    Start, StartCause, StartDetail, StartFault, Streams, TaskId, TimeLimit, User,
 };
 pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;

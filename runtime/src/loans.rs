@@ -31,7 +31,7 @@ use crate::call::Caller;
 use crate::container::{Container, Ids, Network, OverlayPort, Publish, Root};
 use crate::ids::{self, Granted};
 use crate::image::{Digest, Held, ImageError, Images};
-use crate::launch::{Launch, Place, TaskId, User};
+use crate::launch::{Launch, Place, StartCause, StartDetail, TaskId, User};
 use crate::names::Names;
 use crate::net::overlay::{Session, UPLINK_TASK};
 use crate::net::{self, Bridge, BridgeConfig, Closed};
@@ -73,6 +73,19 @@ pub(crate) enum LoanError {
         /// Why.
         reason: String,
     },
+}
+
+impl LoanError {
+    /// The field of the launch that is responsible, if there is one.
+    pub(crate) fn detail(&self) -> Option<Box<StartDetail>> {
+        let field = match self {
+            Self::Root { .. } => "container.root",
+            Self::Image(_) => "container.root.image",
+            Self::Files { .. } => "process.files",
+            Self::Ids | Self::LayerBusy | Self::Storage(_) => return None,
+        };
+        Some(StartDetail::boxed(StartCause::Invalid, field))
+    }
 }
 
 /// What one task has.

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::frame::{self, Inbox, READ_BYTES};
 use crate::inside::Errand;
-use crate::launch::{End, Launch, StartFault, TaskId};
+use crate::launch::{End, Launch, StartDetail, StartFault, TaskId};
 
 /// Longest reason in a report or a record.
 pub(crate) const REASON_BYTES: usize = 1 << 10;
@@ -90,7 +90,12 @@ pub(crate) enum Report {
     /// It ran, and ended before it was told to run: as an `Ended` behind a `Started`.
     Ran { pid: u32, end: End },
     /// It does not, and will not.
-    NotStarted { fault: StartFault, reason: String },
+    NotStarted {
+        fault: StartFault,
+        reason: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        detail: Option<Box<StartDetail>>,
+    },
     /// A network namespace comes with this message: make it a network, and reply.
     NetworkWanted { id: TaskId },
     /// It ended, nothing of it is left, and this is on record.
@@ -129,10 +134,6 @@ pub(crate) enum Command {
     /// Refused if the task has run since `BeginSnapshot`.
     EndSnapshot,
     Resume,
-    /// Lets a held task go on, to its program or where it is held next.
-    Start,
-    /// Whether it is held.
-    AskHeld,
     /// Replace its limits.
     Limit(Box<crate::Limits>),
     /// From here on this connection carries [`Typed`].
@@ -155,7 +156,7 @@ pub enum Recipient {
 pub(crate) enum Done {
     #[serde(rename = "done")]
     Obeyed,
-    /// That, and the task is held.
+    /// The same, from the supervisor of a held task that the previous release started.
     Held,
     Refused {
         reason: String,

@@ -6,7 +6,7 @@
 use std::io;
 
 use crate::call::KeeperError;
-use crate::launch::{End, LaunchFlaw, StartFault, TaskId};
+use crate::launch::{End, LaunchFlaw, StartDetail, StartFault, TaskId};
 use crate::record::RecordError;
 
 /// A task that was not launched.
@@ -29,6 +29,8 @@ pub enum LaunchError {
         fault: StartFault,
         /// The failure in words.
         reason: String,
+        /// The cause and the field, if one field of the launch is responsible.
+        detail: Option<Box<StartDetail>>,
     },
     /// It may have run, and has ended. No event will come.
     #[error("the task was lost during startup: {end:?}")]

@@ -244,8 +244,10 @@ pub(crate) async fn launch(
         Err(error) => {
             shared.take_back(&id).await;
             shared.release(&id);
-            if let Err(Err(LaunchError::NotStarted { fault, reason })) = asker.send(Err(error)) {
-                let end = End::NotStarted { fault, reason };
+            if let Err(Err(LaunchError::NotStarted { fault, reason, detail })) =
+                asker.send(Err(error))
+            {
+                let end = End::NotStarted { fault, reason, detail };
                 shared.tell(Event::Ended { id, end }).await;
             }
         }
@@ -302,7 +304,7 @@ async fn begin(shared: &Arc<Shared>, asked: &mut Asked) -> Result<Begun, LaunchE
         debug!(id = %asked.id, "a supervisor died with an order in hand");
     }
     let reason = format!("{TRIES} supervisors died while handling the launch");
-    Err(LaunchError::NotStarted { fault: StartFault::Interrupted, reason })
+    Err(LaunchError::NotStarted { fault: StartFault::Interrupted, reason, detail: None })
 }
 
 /// Gives an order to whoever waits; none if the other side died over it.
@@ -343,8 +345,8 @@ async fn answer(
             Ok(Some(Report::Ran { pid, end })) => {
                 return Some(Ok((pid, Watched::Ended(end, line))));
             }
-            Ok(Some(Report::NotStarted { fault, reason })) => {
-                return Some(Err(LaunchError::NotStarted { fault, reason }));
+            Ok(Some(Report::NotStarted { fault, reason, detail })) => {
+                return Some(Err(LaunchError::NotStarted { fault, reason, detail }));
             }
             Ok(Some(Report::Exists)) => {
                 return Some(Err(LaunchError::Exists { id: id.clone() }));
@@ -425,7 +427,7 @@ async fn call_off(
 ) -> Result<Begun, LaunchError> {
     let fault = StartFault::Interrupted;
     if give_up(shared, id, nonce).await?.is_some() {
-        return Err(LaunchError::NotStarted { fault, reason: reason.to_owned() });
+        return Err(LaunchError::NotStarted { fault, reason: reason.to_owned(), detail: None });
     }
     let (work, name, reason) = (Arc::clone(shared), id.clone(), reason.to_owned());
     let nonce = nonce.to_owned();
@@ -443,7 +445,7 @@ async fn call_off(
         Some(Standing::Running { pid, supervisor }) => Ok((pid, Watched::Process(supervisor))),
         Some(Standing::Starting { .. }) => {
             let reason = "it neither started nor exited".to_owned();
-            Err(LaunchError::NotStarted { fault, reason })
+            Err(LaunchError::NotStarted { fault, reason, detail: None })
         }
     }
 }
@@ -492,7 +494,9 @@ async fn examine(shared: &Arc<Shared>, id: &TaskId) -> Result<Standing, RecordEr
 
 fn refusal(end: End) -> LaunchError {
     match end {
-        End::NotStarted { fault, reason } => LaunchError::NotStarted { fault, reason },
+        End::NotStarted { fault, reason, detail } => {
+            LaunchError::NotStarted { fault, reason, detail }
+        }
         end => LaunchError::Lost { end },
     }
 }

@@ -82,8 +82,8 @@ fn refused(what: &str, error: impl std::fmt::Display) -> Word {
     Word::Refused(order::shorten(format!("{what}: {error}")))
 }
 
-fn not_started(NotStarted { fault, reason }: NotStarted) -> Word {
-    Word::Ended(End::NotStarted { fault, reason: order::shorten(reason) })
+fn not_started(NotStarted { fault, reason, detail }: NotStarted) -> Word {
+    Word::Ended(End::NotStarted { fault, reason: order::shorten(reason), detail })
 }
 
 fn find<'a>(
@@ -195,7 +195,7 @@ impl Site<'_> {
             }
             (Place::Process(_), Some(_)) => {
                 let reason = "it is a plain process, so commands run as its own user".to_owned();
-                return Err(not_started(NotStarted { fault: StartFault::User, reason }));
+                return Err(not_started(NotStarted::new(StartFault::User, reason)));
             }
         }
         launch.check().map_err(|flaw| not_started(NotStarted::system("invalid request", flaw)))?;

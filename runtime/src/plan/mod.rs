@@ -60,7 +60,7 @@ impl Plan {
 }
 
 impl fmt::Display for Plan {
-    /// One line for each step, numbered as failures number them.
+    /// One numbered line for each step.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, step) in (1..).zip(&self.steps) {
             let who = if step.is_supervisors() { "supervisor" } else { "task" };

@@ -1,8 +1,8 @@
 //! One thing to do on the way from a launch to a running program.
 //!
 //! A step prints as what is done ("mount overlay at /"), so that the printed plan
-//! and the reason of a failure ("cannot mount overlay at /: Invalid argument
-//! (step 14)") are the same words.
+//! and the reason of a failure ("cannot mount overlay at /: Invalid argument")
+//! are the same words.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -58,9 +58,9 @@ use rustix::process::{Pid, Signal};
 
 use crate::cgroup::Joining;
 use crate::container::Container;
-use crate::launch::{Launch, Place, StartFault};
+use crate::launch::{Launch, Place, StartCause, StartDetail, StartFault};
 pub(crate) use crate::plan::Facts;
-use crate::plan::{self, PlanFlaw};
+use crate::plan::{self, PlanFlaw, Problem};
 use crate::proc::ProcessMark;
 use crate::sys::clone::Birth;
 
@@ -148,17 +148,31 @@ impl Spawned {
 pub(crate) struct NotStarted {
     pub(crate) fault: StartFault,
     pub(crate) reason: String,
+    pub(crate) detail: Option<Box<StartDetail>>,
 }
 
 impl NotStarted {
+    pub(crate) fn new(fault: StartFault, reason: String) -> Self {
+        Self { fault, reason, detail: None }
+    }
+
     pub(crate) fn system(what: &str, error: impl std::fmt::Display) -> Self {
-        Self { fault: StartFault::System, reason: format!("{what}: {error}") }
+        Self::new(StartFault::System, format!("{what}: {error}"))
+    }
+
+    /// Names the field of the launch that is responsible.
+    pub(crate) fn caused_by(self, cause: StartCause, field: &str) -> Self {
+        Self { detail: Some(StartDetail::boxed(cause, field)), ..self }
     }
 }
 
 impl From<PlanFlaw> for NotStarted {
     fn from(flaw: PlanFlaw) -> Self {
-        Self { fault: StartFault::System, reason: flaw.to_string() }
+        let cause = match flaw.problem {
+            Problem::Machine { .. } => StartCause::Unsupported,
+            _ => StartCause::Invalid,
+        };
+        Self::new(StartFault::System, flaw.to_string()).caused_by(cause, &flaw.field)
     }
 }
 

@@ -78,10 +78,7 @@ pub(super) fn in_words(plan: &Plan, at: usize, failure: &Failure) -> NotStarted 
     };
     match step {
         None => NotStarted::system("cannot begin", because),
-        Some(step) => {
-            let (fault, number) = (fault(step, *errno), at + 1);
-            NotStarted { fault, reason: format!("cannot {step}: {because} (step {number})") }
-        }
+        Some(step) => NotStarted::new(fault(step, *errno), format!("cannot {step}: {because}")),
     }
 }
 

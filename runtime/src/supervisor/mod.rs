@@ -375,7 +375,7 @@ impl Supervisor {
             Err(error) => {
                 complain!("starling supervisor: a bad order: {error}");
                 let reason = order::shorten(format!("the order cannot be understood: {error}"));
-                let report = Report::NotStarted { fault: StartFault::System, reason };
+                let report = Report::NotStarted { fault: StartFault::System, reason, detail: None };
                 let _ = order::say(connection, &report);
             }
         }

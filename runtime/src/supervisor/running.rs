@@ -363,7 +363,6 @@ impl Running<'_> {
             Command::EndSnapshot => self.end_snapshot()?,
             Command::Resume => self.thaw()?,
             Command::Limit(limits) => self.group.change_limits(&limits)?,
-            Command::Start | Command::AskHeld => return Err("unsupported command".to_owned()),
             Command::Attach if self.input.is_open() => {}
             Command::Attach => return Err("its standard input is not open".to_owned()),
         }

@@ -22,12 +22,12 @@ use super::running::{Fate, News, Ran, Running, Told};
 use super::streams::{self, Ours};
 use super::texts;
 use super::{Pace, REUSE_ORDER_BYTES, Supervisor};
-use crate::cgroup::{Limits, Measure};
+use crate::cgroup::{CgroupError, Limits, Measure};
 use crate::container::{Changes, Mount, Network, Publish};
 use crate::frame;
-use crate::launch::{End, Launch, Place, StartFault, Streams, TaskId};
+use crate::launch::{End, Launch, Place, StartCause, StartFault, Streams, TaskId};
 use crate::log::LogWriter;
-use crate::net::Ports;
+use crate::net::{Ports, PublishError};
 use crate::order::{self, Reply, Report};
 use crate::proc::ProcessMark;
 use crate::record::SCRATCH;
@@ -97,16 +97,16 @@ impl Supervisor {
                 let _ = order::say(agent, &Report::Exists);
                 return;
             }
-            Err(Unclaimed::Failed(NotStarted { fault, reason })) => {
+            Err(Unclaimed::Failed(NotStarted { fault, reason, detail })) => {
                 let reason = order::shorten(reason);
-                let _ = order::say(agent, &Report::NotStarted { fault, reason });
+                let _ = order::say(agent, &Report::NotStarted { fault, reason, detail });
                 return;
             }
         };
         // Whoever asked may have given it up meanwhile, and told so; then it must never run.
         let begun = if order::is_closed(agent) {
             let reason = "the requester disconnected".to_owned();
-            Err(NotStarted { fault: StartFault::Interrupted, reason })
+            Err(NotStarted::new(StartFault::Interrupted, reason))
         } else if let Err(error) = launch.load_env_files() {
             Err(NotStarted::system("cannot read its secret variables", error))
         } else {
@@ -122,14 +122,14 @@ impl Supervisor {
                 rest = Some((mounts, writers, pump));
                 (end, report)
             }
-            Err(NotStarted { mut fault, reason }) => {
+            Err(NotStarted { mut fault, reason, detail }) => {
                 // Set-up needs the agent, for example to connect the network. The task may run again.
                 if fault == StartFault::System && order::is_closed(agent) {
                     fault = StartFault::Interrupted;
                 }
                 let reason = order::shorten(reason);
-                let end = End::NotStarted { fault, reason: reason.clone() };
-                (end, Report::NotStarted { fault, reason })
+                let end = End::NotStarted { fault, reason: reason.clone(), detail: detail.clone() };
+                (end, Report::NotStarted { fault, reason, detail })
             }
         };
         if let Err(error) = state.add_end(&end) {
@@ -167,7 +167,7 @@ impl Supervisor {
             _ => Measure::Everything,
         };
         let fitted = self.group.fit(&launch.limits, measure);
-        fitted.map_err(|error| failed("cannot limit the task", &order::chain(&error)))?;
+        fitted.map_err(|error| Unclaimed::Failed(not_limited(&error)))?;
         let slot = self.group.name();
         let baseline = self.group.baseline();
         let boot = self.post.boot.clone();
@@ -266,8 +266,14 @@ impl Supervisor {
         };
         // No program of the container has them open.
         let mut ports = Ports::default();
+        let mut port_in_use = None;
         let mut network = |namespace| {
-            ports = Ports::hold(published(launch)).map_err(|error| order::chain(&error))?;
+            ports = Ports::hold(published(launch)).map_err(|error| {
+                if let PublishError::Taken { publish } = &error {
+                    port_in_use = Some(StartCause::PortInUse { publish: publish.clone() });
+                }
+                order::chain(&error)
+            })?;
             self.network(agent, &launch.id, namespace)
         };
         let mut spawned = None;
@@ -276,7 +282,10 @@ impl Supervisor {
             Ok::<_, NotStarted>(spawned.insert(made).pid)
         });
         self.group = group;
-        let (task, mark) = made?;
+        let (task, mark) = made.map_err(|failure| match port_in_use {
+            Some(cause) => failure.caused_by(cause, "container.network.publish"),
+            None => failure,
+        })?;
         let Some(Spawned { mark: known, ahead, terminal, mounts, held, .. }) = spawned else {
             return Err(NotStarted::system("cannot start", "no process was made"));
         };
@@ -387,6 +396,17 @@ impl Supervisor {
     }
 }
 
+/// The failure to apply a launch's limits, with the limit if the error names one.
+fn not_limited(error: &CgroupError) -> NotStarted {
+    let failure = NotStarted::system("cannot limit the task", order::chain(error));
+    let limit = match error {
+        CgroupError::Limits { source } => source.field,
+        CgroupError::Unenforced { limit } => *limit,
+        _ => return failure,
+    };
+    failure.caused_by(StartCause::Limit, &format!("limits.{limit}"))
+}
+
 /// The ports of the host that a launch wants to have.
 fn published(launch: &Launch) -> &[Publish] {
     match &launch.place {
@@ -395,5 +415,25 @@ fn published(launch: &Launch) -> &[Publish] {
             _ => &[],
         },
         Place::Process(_) => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::launch::StartDetail;
+
+    #[test]
+    fn a_limit_that_cannot_be_enforced_is_reported_with_its_field() {
+        let limits = Limits { io_weight: Some(300), ..Limits::default() };
+        let source = limits.insist(None).expect_err("unsupported");
+        for (error, field) in [
+            (CgroupError::Limits { source }, Some("limits.io_weight")),
+            (CgroupError::Unenforced { limit: "pids_max" }, Some("limits.pids_max")),
+            (CgroupError::NoGroup, None),
+        ] {
+            let wanted = field.map(|field| StartDetail::boxed(StartCause::Limit, field));
+            assert_eq!(not_limited(&error).detail, wanted, "{error}");
+        }
     }
 }

@@ -68,7 +68,7 @@ async fn ended(stage: &Stage, mut launch: Launch, deadline: Option<Duration>) ->
         stage.runtime.stop(&name, Duration::from_secs(60)).await.expect("ordered");
     }
     match timeout(PATIENCE, launched).await.expect("in time").expect("joined") {
-        Err(LaunchError::NotStarted { fault: StartFault::Interrupted, reason }) => reason,
+        Err(LaunchError::NotStarted { fault: StartFault::Interrupted, reason, .. }) => reason,
         other => panic!("{other:?}"),
     }
 }
@@ -149,7 +149,7 @@ async fn a_set_up_that_hangs_is_ended_although_its_agent_is_gone() {
     let (_stage, found) = Stage::reopen(dir).await;
     assert_eq!(found.len(), 2);
     for found in found {
-        let FoundState::Ended(End::NotStarted { fault, reason }) = found.state else {
+        let FoundState::Ended(End::NotStarted { fault, reason, .. }) = found.state else {
             panic!("{found:?}");
         };
         assert_eq!(fault, StartFault::Interrupted);

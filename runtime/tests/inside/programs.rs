@@ -28,7 +28,7 @@ async fn one_that_cannot_start_says_why_and_which_kind_it_is() {
             (Exec { user: Some("nobody-here".into()), ..exec(["true"]) }, StartFault::User),
         ] {
             let told = site.run(exec).await;
-            let End::NotStarted { fault, reason } = told.end else { panic!("{told:?}") };
+            let End::NotStarted { fault, reason, .. } = told.end else { panic!("{told:?}") };
             assert_eq!(fault, wanted, "{reason}");
             assert!(!reason.is_empty());
         }

@@ -122,7 +122,7 @@ async fn an_ordinary_user_cannot_make_a_task_less_likely_to_be_killed_and_is_tol
     let stage = Stage::set().await;
     let launch = Launch { oom_score_adj: Some(-1000), ..script("a", "true") };
     let refused = stage.launch(launch).await.expect_err("refused");
-    let LaunchError::NotStarted { fault: StartFault::System, reason } = refused else {
+    let LaunchError::NotStarted { fault: StartFault::System, reason, .. } = refused else {
         panic!("{refused:?}");
     };
     for part in ["OOM score adjustment to -1000", "only root"] {
@@ -138,7 +138,7 @@ async fn a_limit_that_was_asked_for_by_name_and_cannot_be_had_keeps_it_from_star
     match refused {
         // v2 takes any list, and falls back to what there is.
         Ok(_) if runtime::cgroup::Layout::probe().expect("probed").legacy.is_empty() => {}
-        Err(LaunchError::NotStarted { fault: StartFault::System, reason }) => {
+        Err(LaunchError::NotStarted { fault: StartFault::System, reason, .. }) => {
             assert!(reason.contains("cpuset"), "{reason}");
         }
         other => panic!("{other:?}"),

@@ -79,7 +79,7 @@ async fn run(runtime: &Runtime, task: &TaskId, hook: Hook) -> Result<(), String>
         match session.output.next().await {
             Some(Piece::Stdout(_) | Piece::Stderr(_)) => {}
             Some(Piece::Ended(End::NotStarted { reason, .. })) => {
-                return Err(format!("did not start: {}", words::without_step(&reason)));
+                return Err(format!("did not start: {reason}"));
             }
             Some(Piece::Ended(end)) if end.exit_code() == 0 => return Ok(()),
             Some(Piece::Ended(end)) => return Err(format!("exited with code {}", end.exit_code())),

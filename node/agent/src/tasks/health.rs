@@ -161,9 +161,7 @@ async fn run(
     loop {
         match output.next().await {
             Some(Piece::Stdout(bytes) | Piece::Stderr(bytes)) => said.take(&bytes),
-            Some(Piece::Ended(End::NotStarted { reason, .. })) => {
-                return Err(words::without_step(&reason).to_owned());
-            }
+            Some(Piece::Ended(End::NotStarted { reason, .. })) => return Err(reason),
             Some(Piece::Ended(end)) => return Ok(end.exit_code()),
             None => return Err("no result was reported".to_owned()),
         }

@@ -99,8 +99,7 @@ async fn open(runtime: &Runtime, task: &TaskId, opening: Opening) -> Result<Sess
 
 /// What keeps a program from running, for who asked: the code tells their command's
 /// exit code.
-fn not_started(fault: StartFault, reason: String) -> Complaint {
-    let reason = words::without_step(&reason);
+fn not_started(fault: StartFault, reason: &str) -> Complaint {
     let complaint = |code, what| Complaint::new(code, what).because(reason);
     match fault {
         StartFault::NotFound => {
@@ -147,8 +146,8 @@ async fn tell(
         let frame = match output.next().await {
             Some(Piece::Stdout(bytes)) => Frame::Stdout(bytes),
             Some(Piece::Stderr(bytes)) => Frame::Stderr(bytes),
-            Some(Piece::Ended(runtime::End::NotStarted { fault, reason })) => {
-                return Err(not_started(fault, reason));
+            Some(Piece::Ended(runtime::End::NotStarted { fault, reason, .. })) => {
+                return Err(not_started(fault, &reason));
             }
             Some(Piece::Ended(end)) => {
                 // The user's end may have left.

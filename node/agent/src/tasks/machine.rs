@@ -260,15 +260,15 @@ pub(crate) async fn launch(
         {
             Input::Ended { id, end: TaskEnd::Expired }
         }
-        Err(LaunchError::NotStarted { fault, reason }) => {
+        Err(LaunchError::NotStarted { fault, reason, detail }) => {
             // A kernel with an emulator starts them all the same: it is judged by what it did.
             if fault == StartFault::UnknownFormat
                 && let Some(end) = words::strange_end(&config.platform())
             {
                 return Input::Ended { id, end };
             }
-            let is_machines = words::blames_the_machine(fault, &reason);
-            let end = naming::task_end(&runtime::End::NotStarted { fault, reason });
+            let is_machines = words::blames_the_machine(fault, detail.as_deref());
+            let end = naming::task_end(&runtime::End::NotStarted { fault, reason, detail });
             let fault = if is_machines { Fault::Machines(end) } else { Fault::Tasks(end) };
             fault.input(id)
         }

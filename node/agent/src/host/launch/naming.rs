@@ -176,14 +176,14 @@ pub(crate) fn task_end(end: &End) -> TaskEnd {
         End::TimedOut => TaskEnd::TimedOut,
         End::Stopped => TaskEnd::Stopped,
         // The agent or the machine died, which is not the task's doing: it may run again.
-        End::NotStarted { fault: StartFault::Interrupted, reason } => {
-            TaskEnd::Lost { reason: short(words::without_step(reason)) }
+        End::NotStarted { fault: StartFault::Interrupted, reason, .. } => {
+            TaskEnd::Lost { reason: short(reason) }
         }
-        End::NotStarted { fault, reason } => {
-            let reason = short(&words::in_words(*fault, reason));
+        End::NotStarted { fault, reason, detail } => {
+            let reason = short(&words::in_words(*fault, reason, detail.as_deref()));
             TaskEnd::NotStarted { code: end.exit_code(), reason }
         }
-        End::Lost { reason } => TaskEnd::Lost { reason: short(words::without_step(reason)) },
+        End::Lost { reason } => TaskEnd::Lost { reason: short(reason) },
     }
 }
 

@@ -14,7 +14,10 @@ use gossip_core::fact::TaskEnd;
 use gossip_core::resources::show_bytes;
 use runtime::cgroup::LimitFlaw;
 use runtime::image::Platform;
-use runtime::{ControlError, ExecError, Launch, Mount, Place, PlanFlaw, Problem, StartFault};
+use runtime::{
+    ControlError, ExecError, Launch, Mount, Place, PlanFlaw, Problem, StartCause, StartDetail,
+    StartFault,
+};
 use starling_api::types::Complaint;
 
 use super::naming;
@@ -372,43 +375,48 @@ pub(crate) const NOT_EXECUTABLE: &str = "the file needs execute permission, and 
 const NO_DIRECTORY: &str =
     "--workdir must exist on the node that runs a process; a container creates it if missing";
 
-/// A reason of the runtime's why a program did not start, with its fields in the user's
-/// words and what helps.
-pub(crate) fn in_words(fault: StartFault, reason: &str) -> String {
-    let reason = without_step(reason);
+const PORT_IN_USE: &str = "publish another one, or stop what listens there (`ss -lnp` names it)";
+
+/// The message for a program that did not start: the flag at fault, the problem and a hint.
+pub(crate) fn in_words(fault: StartFault, reason: &str, detail: Option<&StartDetail>) -> String {
     let hint = match fault {
         StartFault::NotFound => NOT_FOUND,
         StartFault::NotExecutable | StartFault::UnknownFormat => NOT_EXECUTABLE,
         StartFault::Directory => NO_DIRECTORY,
         StartFault::User => word("container.user").hint,
         _ => {
-            if let Some((what, hint)) = reason.split_once(TAKEN) {
-                let port = what.rsplit(": ").next().unwrap_or(what);
-                return format!("{}: {port} is already in use{HINT}{hint}", PUBLISH.flag);
-            }
-            let Some(word) = named(reason) else { return reason.to_owned() };
-            return format!("{}: {}{HINT}{}", word.flag, tail(reason), word.hint);
+            let explained = detail.and_then(|detail| explain(detail, reason));
+            return explained.unwrap_or_else(|| reason.to_owned());
         }
     };
     format!("{reason}{HINT}{hint}")
 }
 
-/// Whether a program did not start for want of something that another machine may have:
-/// a port that is free, or whatever no word of the job names.
-pub(crate) fn blames_the_machine(fault: StartFault, reason: &str) -> bool {
-    let reason = without_step(reason);
-    let is_unsupported = reason.contains(&runtime::Problem::Machine { lacks: "" }.to_string());
-    fault == StartFault::System
-        && (is_unsupported || reason.contains(TAKEN) || named(reason).is_none())
+/// The message for a failure of one field, if a job can set that field.
+fn explain(detail: &StartDetail, reason: &str) -> Option<String> {
+    let Word { flag, hint, .. } = job_word(detail)?;
+    Some(match &detail.cause {
+        StartCause::PortInUse { publish } => {
+            format!("{flag}: port {publish} of this host is already in use{HINT}{PORT_IN_USE}")
+        }
+        StartCause::Invalid | StartCause::Unsupported | StartCause::Limit | StartCause::Unknown => {
+            format!("{flag}: {}{HINT}{hint}", detail.problem(reason))
+        }
+    })
 }
 
-/// Between a port that is taken and what helps.
-const TAKEN: &str = " is already in use; ";
+/// The word for the detail's field, if a job can set that field.
+fn job_word(detail: &StartDetail) -> Option<&'static Word> {
+    Some(word(&detail.field)).filter(|word| !word.inner.is_empty())
+}
 
-/// A reason without the number of the step that failed: `starling runtime plan` counts
-/// them, and users do not.
-pub(crate) fn without_step(reason: &str) -> &str {
-    reason.rsplit_once(" (step ").map_or(reason, |(reason, _)| reason)
+/// Whether the node is at fault, so that the task may start on another one.
+pub(crate) fn blames_the_machine(fault: StartFault, detail: Option<&StartDetail>) -> bool {
+    let blames_the_job = |detail: &StartDetail| match detail.cause {
+        StartCause::Invalid | StartCause::Limit => job_word(detail).is_some(),
+        StartCause::Unsupported | StartCause::PortInUse { .. } | StartCause::Unknown => false,
+    };
+    fault == StartFault::System && !detail.is_some_and(blames_the_job)
 }
 
 /// Why something could not be done to a task, without the runtime's name of the task.
@@ -424,31 +432,10 @@ pub(crate) fn refusal(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
-/// The word that a reason names by the runtime's name.
-fn named(reason: &str) -> Option<&'static Word> {
-    WORDS.iter().filter(|word| !word.inner.is_empty()).find(|word| {
-        // What cannot be limited is named without the `limits` before it.
-        let short = word.inner.strip_prefix("limits.").filter(|_| reason.contains("limit"));
-        reason.starts_with(word.inner) || short.is_some_and(|short| has_word(reason, short))
-    })
-}
-
-/// Whether a name stands there as a whole word.
-fn has_word(text: &str, name: &str) -> bool {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "_./".contains(c);
-    text.split(|c: char| !is_part(c)).any(|word| word == name)
-}
-
-/// A reason without the name that it begins with.
-fn tail(reason: &str) -> &str {
-    match reason.split_once(": ") {
-        Some((head, rest)) if !head.contains(' ') => rest,
-        _ => reason,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use runtime::{Protocol, Publish};
+
     use super::*;
 
     #[test]
@@ -462,45 +449,68 @@ mod tests {
     }
 
     #[test]
-    fn reasons_of_the_runtime_are_told_in_the_users_words() {
-        let told = |reason| in_words(StartFault::System, reason);
-        let network = told("container.network: this machine cannot do that: no nftables");
-        assert!(network.starts_with("--network: this machine cannot do that: no nft"), "{network}");
-        let weight = told("cannot limit the task: io_weight is asked for; nothing for it");
-        assert!(weight.starts_with("--blkio-weight: cannot limit the task"), "{weight}");
-        assert_eq!(told("mount overlay at /: no space left"), "mount overlay at /: no space left");
-        assert_eq!(
-            told("cannot mount overlay at /: no space left (step 7)"),
-            "cannot mount overlay at /: no space left"
-        );
-        let taken = told(
-            "cannot connect its network: port 80/tcp of this host is already in use; publish \
-             another one (step 13)",
-        );
-        let port =
-            "--publish: port 80/tcp of this host is already in use; hint: publish another one";
-        assert_eq!(taken, port);
-        assert!(in_words(StartFault::NotFound, "execute x: no such file").contains("PATH"));
-    }
-
-    #[test]
-    fn a_machine_is_to_blame_for_what_the_job_does_not_name() {
-        for (fault, reason, is_machines) in [
-            (StartFault::System, "cannot mount overlay at /: no space left (step 7)", true),
+    fn every_cause_has_its_flag_its_hint_and_who_is_at_fault() {
+        let publish = Publish { host_ip: None, host_port: 80, port: 81, protocol: Protocol::Tcp };
+        let hinted = |text: &str, field: &str| format!("{text}{HINT}{}", word(field).hint);
+        let limit = "cannot limit the task: io_weight is asked for";
+        let cases = [
             (
-                StartFault::System,
-                "cannot connect its network: port 80/tcp of this host is already in use; publish another",
+                StartCause::Invalid,
+                "container.root",
+                "container.root: it is not an archive",
+                hinted("--rootfs: it is not an archive", "container.root"),
+                false,
+            ),
+            (
+                StartCause::Unsupported,
+                "container.network",
+                "container.network: this machine cannot do that: no nftables",
+                hinted("--network: this machine cannot do that: no nftables", "container.network"),
                 true,
             ),
             (
-                StartFault::System,
-                "cannot limit the task: io_weight is asked for; nothing for it",
+                StartCause::Limit,
+                "limits.io_weight",
+                limit,
+                hinted(&format!("--blkio-weight: {limit}"), "limits.io_weight"),
                 false,
             ),
-            (StartFault::NotFound, "execute x: no such file", false),
-            (StartFault::Interrupted, "the agent died", false),
+            (
+                StartCause::PortInUse { publish },
+                "container.network.publish",
+                "cannot connect its network",
+                format!(
+                    "--publish: port 80/tcp of this host is already in use; hint: {PORT_IN_USE}"
+                ),
+                true,
+            ),
+            (StartCause::Unknown, "env", "env: later", hinted("--env: later", "env"), true),
+            // No job can set this field.
+            (StartCause::Invalid, "place", "place: wrong", "place: wrong".to_owned(), true),
+        ];
+        for (cause, field, reason, message, is_machines) in cases {
+            let detail = StartDetail { cause, field: field.to_owned() };
+            assert_eq!(in_words(StartFault::System, reason, Some(&detail)), message);
+            let blamed = blames_the_machine(StartFault::System, Some(&detail));
+            assert_eq!(blamed, is_machines, "{detail:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_detail_the_fault_decides_and_the_message_does_not() {
+        let reason = "container.network: port 80/tcp is already in use; limit io_weight";
+        for (fault, hint, is_machines) in [
+            (StartFault::System, None, true),
+            (StartFault::Interrupted, None, false),
+            (StartFault::NotFound, Some(NOT_FOUND), false),
+            (StartFault::NotExecutable, Some(NOT_EXECUTABLE), false),
+            (StartFault::UnknownFormat, Some(NOT_EXECUTABLE), false),
+            (StartFault::Directory, Some(NO_DIRECTORY), false),
+            (StartFault::User, Some(word("container.user").hint), false),
         ] {
-            assert_eq!(blames_the_machine(fault, reason), is_machines, "{reason}");
+            let hint = hint.map(|hint| format!("{HINT}{hint}")).unwrap_or_default();
+            assert_eq!(in_words(fault, reason, None), format!("{reason}{hint}"));
+            assert_eq!(blames_the_machine(fault, None), is_machines, "{fault:?}");
         }
     }
 }
