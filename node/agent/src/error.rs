@@ -107,7 +107,7 @@ pub(crate) fn refusal(reply: &Reply) -> ServiceError {
                 .hint("inspect the job and try again"),
         ),
         Reply::BadSpec { reason } => {
-            (ErrorKind::Invalid, Fault::of_spec(reason).complaint("bad_job", Reader::Fields))
+            (ErrorKind::Invalid, Fault::of_job(reason.clone()).complaint("bad_job", Reader::Fields))
         }
         Reply::NotRemoved { reason } => (
             ErrorKind::Conflict,

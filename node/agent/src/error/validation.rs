@@ -18,7 +18,7 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), ServiceError> {
     let refused = |fault: Fault| {
         ServiceError::new(ErrorKind::Invalid, fault.complaint("bad_job", Reader::Fields))
     };
-    spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
+    spec.check().map_err(|bad| refused(Fault::of_spec(&bad)))?;
     vet(spec).map_err(refused)
 }
 

@@ -84,6 +84,25 @@ pub enum BadContainer {
     },
 }
 
+impl BadContainer {
+    /// The field that the message begins with.
+    pub(crate) fn field(&self) -> &'static str {
+        match self {
+            Self::Path { field, .. }
+            | Self::Nul { field }
+            | Self::Empty { field }
+            | Self::Many { field, .. }
+            | Self::Names(BadNames::Word { field, .. } | BadNames::Many { field, .. }) => field,
+            Self::Names(BadNames::NoNode) => "names.hosts",
+            Self::Image { .. } | Self::Platform { .. } => "image",
+            Self::MountOption { .. } | Self::Volume { .. } => "mounts",
+            Self::Networking(_) => "networking",
+            Self::Port { .. } | Self::Unreachable => "ports",
+            Self::Share(_) => "container.mounts",
+        }
+    }
+}
+
 pub(super) fn plain(field: &'static str, text: &str) -> Result<(), BadContainer> {
     if text.is_empty() {
         return Err(BadContainer::Empty { field });

@@ -218,3 +218,60 @@ pub enum BadSpec {
     #[error("the job cannot be read")]
     Unreadable(#[from] CodecError),
 }
+
+impl BadSpec {
+    /// The field at fault, if the message begins with one.
+    #[must_use]
+    pub fn field(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Container(bad) => bad.field(),
+            Self::Limits(bad) => bad.field,
+            Self::Nul(field) => field,
+            Self::After => "after",
+            Self::Amounts => "resources",
+            Self::Concurrent => "max_concurrent",
+            Self::Constraints(_) => "constraints",
+            Self::Elsewhere => "directory",
+            Self::Gang => "gang",
+            Self::Global => "global",
+            Self::Gpus(_) => "gpus",
+            Self::Grace(_) => "stop_grace_ms",
+            Self::Heal => "heal",
+            Self::Health(_) => "health",
+            Self::JoinsItself => "network",
+            Self::Label(_) | Self::Labels(_) => "labels",
+            Self::Monitor(_) | Self::StartsFirst => "update",
+            Self::NoCommand => "argv",
+            Self::OomScore(_) => "oom_score_adj",
+            Self::OpenPorts => "ports",
+            Self::Priority(_) => "priority",
+            Self::Quota => "quota",
+            Self::Rebalance => "strategy",
+            Self::Reruns | Self::RunsOnce => "reruns",
+            Self::Reschedules => "reschedule",
+            Self::Restart => "restart",
+            Self::Schedule(_) => "schedule",
+            Self::Spreads(_) => "spread",
+            Self::StopSignal(_) => "stop_signal",
+            Self::Ulimit(_) => "ulimits",
+            Self::User => "user",
+            Self::Variable(_) => "env",
+            Self::Witnesses(_) => "witnesses",
+            Self::Count { .. }
+            | Self::GroupTwice(_)
+            | Self::Groups(_)
+            | Self::Hook(_)
+            | Self::Large(_)
+            | Self::Mesos(_)
+            | Self::Name(_)
+            | Self::Neighbours
+            | Self::Newer(_)
+            | Self::ObjectRef(_)
+            | Self::Pod(_)
+            | Self::Sidecar { .. }
+            | Self::Tasks { .. }
+            | Self::TimeLimit
+            | Self::Unreadable(_) => return None,
+        })
+    }
+}

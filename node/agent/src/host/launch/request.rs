@@ -454,6 +454,6 @@ fn device(device: &DeviceSpec) -> Device {
 /// Validates a spec that was built from a `JobRequest`. Errors name the flag at fault.
 pub fn check_flags(spec: &JobSpec) -> Result<(), Complaint> {
     let refused = |fault: Fault| fault.complaint("bad_spec", Reader::Flags);
-    spec.check().map_err(|bad| refused(Fault::of_spec(bad)))?;
+    spec.check().map_err(|bad| refused(Fault::of_spec(&bad)))?;
     vet(spec).map_err(refused)
 }

@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 
 use gossip_core::fact::TaskEnd;
 use gossip_core::resources::show_bytes;
+use gossip_core::spec::BadSpec;
 use runtime::cgroup::LimitFlaw;
 use runtime::image::Platform;
 use runtime::{
@@ -306,16 +307,19 @@ impl Fault {
         Self { word: word(inner), what }
     }
 
-    /// Of what the job's own check says, which begins with the field.
-    pub fn of_spec(bad: impl std::fmt::Display) -> Self {
+    /// The fault that the job's own check found.
+    pub fn of_spec(bad: &BadSpec) -> Self {
         let text = bad.to_string();
-        let (field, what) = text.split_once(": ").unwrap_or(("", &text));
         // Of several with one field the last is about all of it.
-        let known = WORDS.iter().rev().find(|word| !field.is_empty() && word.field == field);
-        match known {
-            Some(word) => Self { word, what: what.to_owned() },
-            None => Self { word: word(""), what: text },
-        }
+        let known = WORDS.iter().rev().find(|word| Some(word.field) == bad.field());
+        let Some(word) = known else { return Self::of_job(text) };
+        let what = text.strip_prefix(&format!("{}: ", word.field)).unwrap_or(&text);
+        Self { word, what: what.to_owned() }
+    }
+
+    /// A fault of no single field.
+    pub fn of_job(what: String) -> Self {
+        Self { word: word(""), what }
     }
 
     /// Where, and what is wrong there.
@@ -493,6 +497,19 @@ mod tests {
             assert_eq!(in_words(StartFault::System, reason, Some(&detail)), message);
             let blamed = blames_the_machine(StartFault::System, Some(&detail));
             assert_eq!(blamed, is_machines, "{detail:?}");
+        }
+    }
+
+    #[test]
+    fn a_bad_spec_is_reported_by_its_flag() {
+        for (bad, start) in [
+            (BadSpec::OomScore(2000), "--oom-score-adj: 2000 is"),
+            (BadSpec::Nul("env"), "--env: must"),
+            (BadSpec::Gang, "gang: applies"),
+            (BadSpec::Pod("env: a user's text".to_owned()), "env: a user's text"),
+        ] {
+            let reason = Fault::of_spec(&bad).reason(Reader::Flags);
+            assert!(reason.starts_with(start), "{reason}");
         }
     }
 
