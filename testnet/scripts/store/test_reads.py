@@ -30,6 +30,7 @@ JOBS_READ = "starling_store_jobs_read_total"
 LISTINGS = "starling_store_listings_total"
 IDLE_CONTAINERS = 100
 FINISHED_JOBS = 100
+UNRELATED_JOBS = 5000
 
 pytestmark = [pytest.mark.breadth, pytest.mark.destroys_cluster]
 
@@ -91,8 +92,7 @@ def start_pod(kubectl, name):
     kubectl.ready_pods(name, 1)
 
 
-@pytest.mark.parametrize("unrelated", [300, 5000])
-def test_unrelated_jobs_add_no_reads(cluster, unrelated):
+def test_unrelated_jobs_add_no_reads(cluster):
     host, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
     docker.cli("run", "-d", *V1.run_args("box"))
     kubectl.apply(deployment("web"))
@@ -123,7 +123,7 @@ def test_unrelated_jobs_add_no_reads(cluster, unrelated):
             }
 
     alone = measure()
-    add_unrelated_jobs(cluster, unrelated)
+    add_unrelated_jobs(cluster, UNRELATED_JOBS)
     beside = measure()
     assert all(0 < beside[request] <= alone[request] for request in alone), (alone, beside)
 

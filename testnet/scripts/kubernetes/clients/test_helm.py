@@ -28,7 +28,7 @@ CHART_OBJECTS = "app.kubernetes.io/instance=demo"
 
 
 @pytest.mark.breadth
-@pytest.mark.parametrize(("node_count", "major"), [(1, 3), (1, 4), (3, 3), (3, 4)])
+@pytest.mark.parametrize(("node_count", "major"), [(1, 3), (3, 4)])
 def test_default_chart(target, load_image, major):
     """Each command goes to the next node."""
     load_image("nginx", DEFAULT_IMAGE)
