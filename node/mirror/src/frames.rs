@@ -18,14 +18,11 @@ use crate::host::{Input, Output};
 pub(crate) const BYTES_MAX: usize = 1 << 20;
 pub(crate) const HEAD_BYTES: usize = 13;
 
-/// Daemons of 0.2.0 (1ab78a3a) send none.
 pub(crate) type Greeting = Option<Box<mirror_core::Message<NodeId>>>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Hello {
-    /// Protocol messages follow, each with its volume. This is for daemons of 0.2.0.
-    Messages,
-    /// The same, with pings in batches. The reply is an empty value; a daemon of 0.2.0 disconnects.
+    /// Protocol messages follow, with pings in batches. The reply is an empty value.
     Packets,
     /// The reply is a `Result` with a [`Welcome`].
     Blocks {
@@ -52,22 +49,22 @@ impl Default for Protocol {
 impl Protocol {
     pub(crate) const CURRENT: Self = Self(2);
 
-    /// That of 0.2.0, which has no checksums and only the frames up to `Grow`.
-    pub(crate) fn is_legacy(self) -> bool {
-        self == Self::default()
-    }
-
-    /// Pings show that a peer is alive. An idle stream needs traffic only to stay open in firewalls.
-    pub(crate) fn alive_every(self) -> mirror_core::Millis {
-        if self.is_legacy() { 500 } else { 120_000 }
+    /// Refuses a daemon from before the previous release, which has no checksums.
+    pub(crate) fn check(self) -> io::Result<()> {
+        if self.0 < Self::CURRENT.0 {
+            return Err(invalid("a mirror daemon is too old; run `starling upgrade --daemons`"));
+        }
+        Ok(())
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     pub(crate) incarnation: u64,
-    /// These two tell a primary of 0.2.0 whether the image was replaced or mounted.
+    /// Nothing reads this or `mount_mark`, but a daemon of 6799d1ba cannot decode a reply without them.
+    #[serde(default)]
     pub(crate) image: u64,
+    #[serde(default)]
     pub(crate) mount_mark: Vec<u8>,
     pub(crate) greeting: Greeting,
     #[serde(default)]
@@ -86,11 +83,11 @@ pub(crate) enum Kind {
     Write,
     /// With the position to store. The reply confirms the number.
     Flush,
-    /// For 0.2.0: 64 blocks and their hashes. The reply's number has a bit for each that differs.
+    /// Unused. Kinds are numbered by position, also in the files that `migration` reads.
     Compare,
     /// Ends a resync. It is repeated until the reply's number is 0.
     Commit,
-    /// Only 0.2.0 sends it.
+    /// Unused, like `Compare`.
     Seal,
     Grow,
     /// The digests from this region on. The reply lists the regions that differ.

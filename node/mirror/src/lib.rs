@@ -17,7 +17,6 @@ mod daemon;
 mod export;
 mod frames;
 pub mod host;
-mod legacy;
 mod link;
 pub mod mounts;
 mod node;

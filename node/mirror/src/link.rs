@@ -23,6 +23,8 @@ use crate::volume::scrub::Pacer;
 use crate::{Volume, locked};
 
 pub(crate) const POLL_EVERY: Millis = 500;
+/// Pings show that a peer is alive. An idle stream needs traffic only to stay open in firewalls.
+pub(crate) const ALIVE_EVERY: Millis = 120_000;
 /// Both ends close a stream that has carried nothing for this long.
 pub(crate) const IDLE_MAX: Millis = 300_000;
 /// The replica may have to wait for its disk.
@@ -76,6 +78,7 @@ impl Link {
         let reply = receive_value::<Result<Welcome, String>>(&mut *channel.input).await?;
         channel.socket.set_read_timeout(IDLE_MAX)?;
         let mut welcome = reply.map_err(io::Error::other)?;
+        welcome.protocol.check()?;
         welcome.greeting.take().map_or(Ok(()), |message| volume.receive(self.node, message))?;
         Ok((channel, welcome))
     }
@@ -86,8 +89,8 @@ impl Link {
         let is_trusted = record
             .is_some_and(|record| record.is_in_sync(self.node, welcome.incarnation))
             && welcome.count >= self.source.position().acknowledged.0;
-        let ((requests, waiting), protocol) = (mpsc::unbounded_channel(), welcome.protocol);
-        let mut connection = Connection { output, requests, protocol, is_trusted };
+        let (requests, waiting) = mpsc::unbounded_channel();
+        let mut connection = Connection { output, requests, is_trusted };
         let mut stream = self.source.stream().await;
         connection.send(Frame::new(Kind::Grow, self.volume().summary().size)).await?;
         stream.0.insert(self.node, connection);
@@ -102,7 +105,7 @@ impl Link {
             let _term_has_ended =
                 ended.send(link.report(Progress::Disconnected(link.node)).and(result));
         }));
-        let result = self.serve(protocol).await;
+        let result = self.serve().await;
         self.handle.disconnect();
         outcome.await.unwrap_or(Ok(())).and(result)
     }
@@ -134,14 +137,14 @@ impl Link {
         Ok(reply.within(self.volume().host(), REPLY_WITHIN).await?.0)
     }
 
-    async fn compare(&self, protocol: Protocol, is_complete: bool) -> io::Result<u64> {
+    async fn compare(&self, is_complete: bool) -> io::Result<u64> {
         let resync = Resync { link: self, is_complete };
         repair::repair_all(&self.source).await?;
-        if protocol.is_legacy() { resync.run_legacy().await } else { resync.run().await }
+        resync.run().await
     }
 
-    async fn resync(&self, protocol: Protocol) -> io::Result<()> {
-        let bytes = self.compare(protocol, false).await? * BLOCK;
+    async fn resync(&self) -> io::Result<()> {
+        let bytes = self.compare(false).await? * BLOCK;
         let mut pacer = Pacer::new(self.volume());
         while self.ask(Kind::Commit, 0).await? != 0 {
             pacer.pause().await;
@@ -160,12 +163,12 @@ impl Link {
         (own, locked(&self.handle.0).rechecks)
     }
 
-    async fn serve(&self, protocol: Protocol) -> io::Result<()> {
+    async fn serve(&self) -> io::Result<()> {
         let (host, mut compared) = (self.volume().host(), self.findings());
-        self.resync(protocol).await?;
+        self.resync().await?;
         let (mut alive, mut scrubbing) = (host.now(), None);
         while self.handle.is_attached() {
-            if host.now() >= alive + protocol.alive_every() {
+            if host.now() >= alive + ALIVE_EVERY {
                 self.source.stream().await.to(self.node)?.send(Frame::new(Kind::Alive, 0)).await?;
                 alive = host.now();
             }
@@ -173,13 +176,12 @@ impl Link {
             let mut is_scrubbed = false;
             if self.handle.status().is_verifying {
                 let starts = scrubbing.replace(request) != Some(request);
-                is_scrubbed = (protocol.is_legacy()
-                    || self.ask(Kind::Scrub, starts.into()).await? == 0)
+                is_scrubbed = self.ask(Kind::Scrub, starts.into()).await? == 0
                     && !self.volume().is_scrubbing();
             }
-            if is_scrubbed || (self.findings() != compared && !protocol.is_legacy()) {
+            if is_scrubbed || self.findings() != compared {
                 compared = self.findings();
-                self.compare(protocol, true).await?;
+                self.compare(true).await?;
                 // The reply shows that the repairs before the flush are on the replica's disk.
                 self.source.begin_flush().await?;
                 self.ask(Kind::Commit, 0).await?;

@@ -154,23 +154,18 @@ impl Node {
     ) -> io::Result<()> {
         let hello = receive_value(&mut *channel.input).await?;
         drop(handshake);
-        let mut slots = match hello {
+        match hello {
             Hello::Blocks { volume, term, size, greeting, protocol } => {
                 let volume = self.find(volume).and_then(|open| open.ok_or_else(opening));
                 let request = replica::Request { primary: (peer, term), size, greeting, protocol };
                 return replica::serve(volume, request, channel).await;
             }
-            Hello::Packets => {
-                send_value(&mut *channel.output, &()).await.map(|()| Some(Slots::default()))?
-            }
-            Hello::Messages => None,
-        };
+            Hello::Packets => send_value(&mut *channel.output, &()).await?,
+        }
+        let mut slots = Slots::default();
         channel.socket.set_read_timeout(2 * IDLE_FOR)?;
         loop {
-            let envelopes = match &mut slots {
-                Some(slots) => slots.decode(receive_value(&mut *channel.input).await?),
-                None => vec![receive_value(&mut *channel.input).await?],
-            };
+            let envelopes = slots.decode(receive_value(&mut *channel.input).await?);
             if !self.peers.is_member(&peer) {
                 return Ok(());
             }

@@ -118,22 +118,14 @@ impl Peers {
         later: &mut mpsc::Receiver<Envelope>,
     ) -> io::Result<()> {
         let mut channel = self.connect(node, &Hello::Packets).await?;
-        let is_legacy = match receive_value::<()>(&mut *channel.input).await {
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
-            reply => reply.is_err(),
-        };
-        if is_legacy {
-            channel = self.connect(node, &Hello::Messages).await?;
-        }
+        receive_value::<()>(&mut *channel.input).await?;
         channel.socket.set_delivery_timeout(UNACKNOWLEDGED_MS)?;
         let (mut encoder, mut next, mut used, mut due) = (Encoder::default(), Some(first), 0, 0);
         loop {
             let now = self.host.now();
             if let Some(envelope) = next {
                 used = now;
-                if is_legacy {
-                    send_value(&mut *channel.output, &envelope).await?;
-                } else if let Some(packet) = encoder.push(envelope) {
+                if let Some(packet) = encoder.push(envelope) {
                     send_value(&mut *channel.output, &packet).await?;
                 }
             } else if now >= used + IDLE_FOR || later.is_closed() {

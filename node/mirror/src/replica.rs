@@ -8,16 +8,15 @@ use tokio::sync::Mutex;
 
 use crate::frames::{Frame, Greeting, Kind, Protocol, Welcome, invalid, send_value};
 use crate::host::{Channel, Input, Output, Socket};
-use crate::link::{IDLE_MAX, POLL_EVERY};
+use crate::link::{ALIVE_EVERY, IDLE_MAX, POLL_EVERY};
 use crate::source::stream::Reply;
 use crate::storage::blocks::{
     BLOCK_BYTES, Checksum, REGION_BLOCKS, REGION_BYTES, blocks_of, position_of, runs, to_bytes,
     to_words,
 };
 use crate::storage::copy::{LocalCopy, beyond_end};
-use crate::storage::superblock;
 use crate::volume::access::Writer;
-use crate::{Term, Volume, fenced, legacy};
+use crate::{Term, Volume, fenced};
 
 pub(crate) struct Request {
     pub(crate) primary: (NodeId, Term),
@@ -34,7 +33,7 @@ pub(crate) async fn serve(
     channel: Channel,
 ) -> io::Result<()> {
     let Channel { socket, mut input, mut output } = channel;
-    let (primary, protocol) = (request.primary.0, request.protocol);
+    let primary = request.primary.0;
     let (writer, welcome) = match admit(volume, request, Arc::clone(&socket)).await {
         Ok(admitted) => admitted,
         Err(error) => return send_value(&mut *output, &Err::<Welcome, _>(error.to_string())).await,
@@ -43,13 +42,8 @@ pub(crate) async fn serve(
     send_value(&mut *output, &Ok::<_, String>(welcome)).await?;
     socket.set_read_timeout(IDLE_MAX)?;
     let replies = Arc::new(Mutex::new(output));
-    volume.host().spawn(Box::pin(watch(
-        Arc::clone(&volume),
-        Arc::downgrade(&replies),
-        protocol,
-        findings,
-    )));
-    let mut session = Session { primary, protocol, writer, is_complete: false };
+    volume.host().spawn(Box::pin(watch(Arc::clone(&volume), Arc::downgrade(&replies), findings)));
+    let mut session = Session { primary, writer, is_complete: false };
     let result = session.run(&mut *input, &replies).await;
     socket.close();
     // In the middle of a merge the image is no valid file system.
@@ -62,6 +56,7 @@ async fn admit(
     socket: Arc<dyn Socket>,
 ) -> io::Result<(Writer, Welcome)> {
     let (volume, Request { primary, size, greeting, protocol }) = (volume?, request);
+    protocol.check()?;
     greeting.map_or(Ok(()), |message| volume.receive(primary.0, message))?;
     let _admission = volume
         .admission
@@ -72,12 +67,11 @@ async fn admit(
     writer.grow(size).await?;
     let (greeting, incarnation) = volume.greeting(primary.0).await?;
     let mut copy = writer.lock().await?;
-    // A daemon of 0.2.0 compares only the regions that it has written.
-    volume.check(copy.begin_resync(!protocol.is_legacy()).await)?;
+    volume.check(copy.begin_resync(true).await)?;
     let welcome = Welcome {
         incarnation,
-        image: copy.file().metadata().await?.fingerprint,
-        mount_mark: superblock::mount_mark(copy.block(0).await?.content()),
+        image: 0,
+        mount_mark: Vec::new(),
         greeting,
         protocol: Protocol::CURRENT,
         count: copy.summary().position.count,
@@ -87,16 +81,11 @@ async fn admit(
 }
 
 /// Keeps the stream open, and tells the primary of new damage.
-async fn watch(
-    volume: Arc<Volume>,
-    replies: Weak<Replies>,
-    protocol: Protocol,
-    mut reported: [u64; 4],
-) {
+async fn watch(volume: Arc<Volume>, replies: Weak<Replies>, mut reported: [u64; 4]) {
     let mut sent = volume.host().now();
     while let Some(replies) = replies.upgrade() {
         let (now, findings) = (volume.host().now(), volume.summary().findings());
-        if findings != reported || now >= sent + protocol.alive_every() {
+        if findings != reported || now >= sent + ALIVE_EVERY {
             let alive = Frame::new(Kind::Alive, (findings != reported).into());
             let _ends_the_session = alive.send(&mut **replies.lock().await).await;
             (sent, reported) = (now, findings);
@@ -108,7 +97,6 @@ async fn watch(
 
 struct Session {
     primary: NodeId,
-    protocol: Protocol,
     writer: Writer,
     is_complete: bool,
 }
@@ -144,16 +132,9 @@ impl Session {
                 copy.flush(position_of(&to_words(bytes))).await?;
                 bare(number).filter(|_| self.is_complete)
             }
-            Kind::Commit => {
-                let mut is_done = copy.commit().await?;
-                while !is_done && self.protocol.is_legacy() {
-                    is_done = copy.commit().await?;
-                }
-                bare((!is_done).into())
-            }
+            Kind::Commit => bare((!copy.commit().await?).into()),
             Kind::Digests => Some((0, compare_digests(copy, number, &to_words(bytes)).await?)),
             Kind::Checksums => Some(compare_checksums(copy, number, &to_words(bytes)).await?),
-            Kind::Compare => bare(self.compare_content(copy, number, bytes).await?),
             Kind::Fetch => {
                 let block = copy.block(number).await?;
                 copy.check(number..number + 1).await?;
@@ -163,24 +144,9 @@ impl Session {
                 (number == 1).then(|| volume.scrub()).transpose()?;
                 bare(volume.is_scrubbing().into())
             }
-            Kind::Alive | Kind::Seal | Kind::Grow => None,
+            Kind::Alive | Kind::Grow => None,
+            Kind::Compare | Kind::Seal => return Err(invalid("unknown frame")),
         })
-    }
-
-    /// A primary of 0.2.0 cannot tell whether its own block is damaged, so a complete copy is kept.
-    async fn compare_content(
-        &self,
-        copy: &LocalCopy,
-        group: u64,
-        hashes: &[u8],
-    ) -> io::Result<u64> {
-        let (blocks, volume) = (copy.read(legacy::blocks_of(group)).await, &self.writer.volume);
-        let differing = legacy::differing(&blocks, hashes);
-        if self.is_complete && differing.iter().any(|block| block.is_intact()) {
-            tracing::error!(volume = volume.name(), group, "this copy differs from the primary's");
-            return volume.input(mirror_core::Input::Mismatch).and(Err(fenced()));
-        }
-        Ok(differing.iter().map(|block| legacy::bit(block.number)).sum())
     }
 }
 

@@ -114,8 +114,6 @@ pub enum Input<N: Node> {
     Position(Position),
     /// The copy was written since the last such input.
     Stamp,
-    /// A comparison found that this in-sync copy differs from the primary's.
-    Mismatch,
     /// An operator makes this copy the primary, whatever it lacks. A later command has a greater number.
     Force(u32),
     /// This node has left the cluster for good.
@@ -267,9 +265,6 @@ impl<N: Node> Machine<N> {
             Input::Stamp => {
                 (self.stored.stamp, self.is_dirty) = (self.stored.stamp + 1, true);
                 self.announce_stamp(now);
-            }
-            Input::Mismatch => {
-                (self.stored.is_diverged, self.is_dirty) = (self.tenure.is_none(), true)
             }
             Input::Force(number) => self.force(now, number),
             Input::Removed(node) => _ = self.awaited.remove(&node),

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use super::Link;
 use crate::frames::{Frame, Kind};
+use crate::locked;
 use crate::source::repair;
 use crate::source::stream::{Connection, REPLY_WITHIN};
 use crate::storage::blocks::{
@@ -15,7 +16,6 @@ use crate::storage::blocks::{
     to_bytes, to_words,
 };
 use crate::volume::scrub::Pacer;
-use crate::{legacy, locked};
 
 /// The digests in one request, and the requests in one round trip.
 const DIGESTS_MAX: u64 = 512;
@@ -143,48 +143,12 @@ impl Resync<'_> {
         }
         Ok(())
     }
-
-    /// A daemon of 0.2.0 compares all content. Once it is complete, it diverges at a difference.
-    pub(super) async fn run_legacy(&self) -> io::Result<u64> {
-        let (Link { source, node, .. }, volume) = (self.link, self.link.volume());
-        let total = volume.summary().size / BLOCK / legacy::GROUP_BLOCKS;
-        let (mut pacer, mut sent) = (Pacer::new(volume), 0);
-        for batch in split(0..total, REQUESTS_MAX as u64) {
-            self.note_progress(batch.start, total);
-            let mut replies = Vec::new();
-            for number in batch {
-                let mut stream = source.stream().await;
-                let blocks = volume.read_copy().await?.read(legacy::blocks_of(number)).await;
-                if !self.is_complete || blocks.iter().all(Block::is_intact) {
-                    let request =
-                        Frame { kind: Kind::Compare, number, bytes: &legacy::hashes(&blocks) };
-                    replies.push((number, stream.to(*node)?.ask(request).await?));
-                }
-            }
-            for (group, reply) in replies {
-                let (bits, _) = reply.within(volume.host(), REPLY_WITHIN).await?;
-                sent += u64::from(bits.count_ones());
-                let needed =
-                    legacy::blocks_of(group).filter(|block| bits & legacy::bit(*block) != 0);
-                for run in runs(needed, RUN_BLOCKS) {
-                    self.send_run(run).await?;
-                }
-            }
-            pacer.pause().await;
-        }
-        Ok(sent)
-    }
 }
 
 /// Takes one wrong block, or adjacent ones that are all zeros or all data.
 async fn send_blocks(connection: &mut Connection, blocks: &[Block]) -> io::Result<()> {
     let (first, number) = (&blocks[0], blocks[0].number);
     if !first.is_intact() {
-        // A daemon of 0.2.0 would overwrite what may be the only good copy of the block.
-        if connection.protocol.is_legacy() {
-            let cause = "its daemon is too old to copy a damaged block; upgrade that node";
-            return if connection.is_trusted { Ok(()) } else { Err(io::Error::other(cause)) };
-        }
         let bytes = &[&to_bytes([first.recorded.0]), first.content()].concat();
         connection.send(Frame { kind: Kind::Damaged, number, bytes }).await
     } else if first.bytes.is_empty() {

@@ -113,9 +113,6 @@ async fn fetch(
 async fn ask(source: &Source, node: NodeId, number: u64) -> io::Result<(Vec<u8>, bool)> {
     let mut stream = source.stream().await;
     let connection = stream.to(node)?;
-    if connection.protocol.is_legacy() {
-        return Ok((Vec::new(), false));
-    }
     let (reply, is_trusted) =
         (connection.ask(Frame::new(Kind::Fetch, number)).await?, connection.is_trusted);
     drop(stream);

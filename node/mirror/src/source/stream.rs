@@ -9,9 +9,9 @@ use gossip_core::id::NodeId;
 use mirror_core::Millis;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::frames::{Frame, Kind, Protocol};
+use crate::frames::{Frame, Kind};
 use crate::host::{Host, Output};
-use crate::storage::blocks::{BLOCK, ZEROS, to_bytes};
+use crate::storage::blocks::to_bytes;
 
 /// A replica that takes longer for a step of a resync has a stalled disk.
 pub(crate) const REPLY_WITHIN: Millis = 120_000;
@@ -32,7 +32,6 @@ pub(crate) struct Connection {
     pub(crate) output: Box<dyn Output>,
     /// The link's reader answers these in order.
     pub(crate) requests: mpsc::UnboundedSender<oneshot::Sender<Reply>>,
-    pub(crate) protocol: Protocol,
     /// The replica has every acknowledged write, or had when it connected.
     pub(crate) is_trusted: bool,
 }
@@ -49,14 +48,8 @@ impl Connection {
     }
 
     pub(crate) async fn discard(&mut self, blocks: Range<u64>) -> io::Result<()> {
-        if !self.protocol.is_legacy() {
-            let bytes = &to_bytes([blocks.end]);
-            return self.send(Frame { kind: Kind::Discard, number: blocks.start, bytes }).await;
-        }
-        for block in blocks {
-            self.send(Frame { kind: Kind::Write, number: block * BLOCK, bytes: &ZEROS }).await?;
-        }
-        Ok(())
+        let bytes = &to_bytes([blocks.end]);
+        self.send(Frame { kind: Kind::Discard, number: blocks.start, bytes }).await
     }
 }
 

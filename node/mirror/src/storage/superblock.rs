@@ -17,12 +17,6 @@ pub(crate) fn is_valid(block: &[u8]) -> bool {
         && block[..START].iter().chain(&block[2 * START..]).all(|byte| *byte == 0)
 }
 
-/// The mount time, mount count and recovery flag. Mounting the image changes them.
-pub(crate) fn mount_mark(block: &[u8]) -> Vec<u8> {
-    let fields = &block[START..];
-    [&fields[0x2c..0x30], &fields[0x34..0x36], &fields[0x60..0x64]].concat()
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
