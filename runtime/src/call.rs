@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 
 use self::kept::Kept;
 use crate::frame::{self, Inbox, READ_BYTES};
-use crate::order::{self, KEEPER_LOG, OLDER, Order, SOCKET};
+use crate::order::{self, KEEPER_LOG, Order, SOCKET};
 use crate::sys::Readable;
 use crate::sys::mount::{MountAttributes, Reach, set_attributes};
 
@@ -164,10 +164,13 @@ impl Caller {
 
     /// Asks a keeper, if there is one, to leave when its work is done.
     pub(crate) fn dismiss(&self) -> io::Result<()> {
-        self.ask_to_leave(SOCKET)
+        match connect(&self.dir, SOCKET) {
+            Err(error) if is_absent(&error) => Ok(()),
+            connection => order::say(connection?, &Order::Leave),
+        }
     }
 
-    /// Dismisses the keepers of other builds, so that this one sets up all new tasks.
+    /// Dismisses a keeper of another build, so that this one sets up all new tasks.
     pub(crate) async fn dismiss_others(&self) -> io::Result<()> {
         if let Some(mut line) = self.connect_now() {
             line.send(&frame::encode(&Order::Expect(order::file_id(&self.program)?))?).await?;
@@ -180,14 +183,7 @@ impl Caller {
             };
             tokio::time::timeout(EXIT_WITHIN, exit).await?;
         }
-        OLDER.into_iter().try_for_each(|socket| self.ask_to_leave(socket))
-    }
-
-    fn ask_to_leave(&self, socket: &str) -> io::Result<()> {
-        match connect(&self.dir, socket) {
-            Err(error) if is_absent(&error) => Ok(()),
-            connection => order::say(connection?, &Order::Leave),
-        }
+        Ok(())
     }
 }
 

@@ -40,16 +40,6 @@ pub(crate) const SOCKET: &str = "keeper-9.sock";
 pub const LOCK: &str = "keeper-9.lock";
 /// In the same place: locked as long as an agent has the directory.
 pub(crate) const AGENT_LOCK: &str = "agent.lock";
-/// Where keepers of older programs take theirs. Of these the agent asks one thing only.
-pub(crate) const OLDER: [&str; 7] = [
-    "keeper-2.sock",
-    "keeper-3.sock",
-    "keeper-4.sock",
-    "keeper-5.sock",
-    "keeper-6.sock",
-    "keeper-7.sock",
-    "keeper-8.sock",
-];
 pub(crate) const KEEPER_LOG: &str = "keeper.log";
 pub(crate) const TASKS: &str = "tasks";
 /// In a task's directory.

@@ -55,10 +55,9 @@ impl Config {
         hash((LAYOUT, self.range, self.block, self.secret_key, self.listen, self.userspace))
     }
 
-    /// Whether the namespace of that daemon can be kept. Release 0.2.0 has layout 1, and states none.
+    /// Whether the namespace of that daemon can be kept.
     pub(super) fn can_take_over(&self, other: &Status) -> bool {
-        let released = Self { commit: "1ab78a3a".to_owned(), ..self.clone() };
-        other.layout == self.layout() || other.digest == hash((7, "0.2.0", released))
+        other.layout == self.layout()
     }
 }
 
