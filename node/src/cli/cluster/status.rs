@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 
 use starling_api::times::{show_way, timestamp};
-use starling_api::types::{Complaint, Paths, Status};
+use starling_api::types::{Paths, Status};
 use starling_core::problems::Problem;
 use starling_core::verdicts;
 
@@ -16,15 +16,6 @@ use crate::client::Client;
 pub(crate) async fn run(check: bool, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let answer = client.get("/v1/status").await?;
     let status: Status = answer.parse()?;
-    if check && status.problems.is_none() {
-        return Err(Complaint::new(
-            "no_such_route",
-            format!("{} does not list problems", status.name),
-        )
-        .because("it runs an older version")
-        .hint("upgrade it, or ask an upgraded node with --peer")
-        .into());
-    }
     let problems = status.problems.as_deref().unwrap_or_default();
     match out.format {
         Format::Json => out.json(answer.bytes())?,

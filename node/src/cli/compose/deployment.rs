@@ -49,12 +49,6 @@ pub(super) struct Translated {
     pub(super) is_at_home: bool,
 }
 
-fn older_agent() -> Failed {
-    Complaint::new("no_such_route", "the agent is older than this command")
-        .hint("upgrade and restart it, or use its own version of `starling`")
-        .into()
-}
-
 /// Refuses a directory that has only its name in common with the project.
 async fn origin(
     project: &Project,
@@ -137,12 +131,7 @@ impl Deployment {
         }
         let namespace = namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
         let route = format!("/v1/projects/{}", segment(&format!("{namespace}/{name}")));
-        let view = match client.get(&route).await {
-            Err(failed) if failed.code() == Some("no_such_route") => {
-                return Err(older_agent());
-            }
-            answer => answer?.parse()?,
-        };
+        let view = client.get(&route).await?.parse()?;
         Ok(Self {
             route,
             view,
@@ -271,9 +260,6 @@ impl Deployment {
         let is_at_home = home.node == node && client.door().local().is_some();
         let (in_file, stored) = (project.copies()?, self.view.summary.copies);
         let copies = self.copies.or(in_file).or(stored).unwrap_or(1);
-        if copies > 1 && stored.is_none() {
-            return Err(older_agent());
-        }
         let site = Site {
             copies,
             layout: &self.view.layout,

@@ -36,8 +36,8 @@ pub(in crate::cli) async fn ensure(
     // What is never pulled is found out by the submission itself.
     for image in images.filter(|image| image.id.is_none() && image.pull != Pull::Never) {
         match one(image, client, out).await {
-            // The submission pulls for an older agent, and for a token that is limited to a namespace.
-            Err(failed) if matches!(failed.code(), Some("no_such_route" | "forbidden")) => {
+            // The submission pulls for a token that is limited to a namespace.
+            Err(failed) if failed.code() == Some("forbidden") => {
                 return Ok(());
             }
             done => done?,
@@ -69,11 +69,7 @@ pub(in crate::cli) async fn bring(
     out: Output,
 ) -> Result<(), Failed> {
     let path = format!("/v1/images/bring?name={}", query(name));
-    match meant(&path, &mut ImageSpec::named(name.to_owned()), client, out).await {
-        // An agent of an older version fetches as it is asked for the rest.
-        Err(failed) if failed.code() == Some("no_such_route") => Ok(()),
-        done => done,
-    }
+    meant(&path, &mut ImageSpec::named(name.to_owned()), client, out).await
 }
 
 /// Shows how far it is until it is known which image is meant, and writes that into `image`.

@@ -24,11 +24,7 @@ pub(crate) async fn is_ready(
             .hint("resume them with `starling unpause`")
             .into());
     }
-    let problems: Listing<Problem> = match client.get("/v1/problems").await {
-        // An older agent does not count ready replicas either.
-        Err(failed) if failed.code() == Some("no_such_route") => return Ok(true),
-        answer => answer?.parse()?,
-    };
+    let problems: Listing<Problem> = client.get("/v1/problems").await?.parse()?;
     let codes = [Code::TaskCrashing, Code::TaskUnhealthy, Code::TaskPending];
     let problem = problems
         .items

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use starling_agent::host::clock::wall_now;
-use starling_api::types::{Complaint, LogItem, Status};
+use starling_api::types::LogItem;
 use starling_core::view::JobView;
 
 use crate::cli::errors::Failed;
@@ -78,13 +78,6 @@ async fn show(args: LogsArgs, client: &mut Client, out: Output) -> Result<u8, Fa
     let times = [("since", args.since), ("until", args.until)];
     let times = times.into_iter().filter_map(|(name, time)| Some(format!("{name}={}", time?)));
     let filters: Vec<_> = times.chain(args.previous.then(|| "previous=true".to_owned())).collect();
-    if !filters.is_empty() && client.get("/v1/status").await?.parse::<Status>()?.problems.is_none()
-    {
-        return Err(Complaint::new("no_such_route", "this agent cannot filter logs")
-            .because("it runs an older version")
-            .hint("upgrade it, or omit --since, --until and --previous")
-            .into());
-    }
     let mut lines = client.stream(&query(&path, args.follow, args.tail, filters)).await?;
     while let Some(line) = lines.next().await? {
         if line.is_empty() {

@@ -72,11 +72,7 @@ pub(super) async fn run(args: RmArgs, client: &mut Client, out: Output) -> Resul
 
 /// Whether the user agreed to give up volumes. Fails if there are some and the user did not.
 async fn accepts_loss(node: &str, client: &mut Client) -> Result<bool, Failed> {
-    let all: Listing<VolumeView> = match client.get("/v1/volumes").await {
-        // The first release has no such route.
-        Err(failed) if failed.code() == Some("no_such_route") => return Ok(false),
-        answer => answer?.parse()?,
-    };
+    let all: Listing<VolumeView> = client.get("/v1/volumes").await?.parse()?;
     if all.items.is_empty() {
         return Ok(false);
     }

@@ -106,8 +106,6 @@ pub(crate) async fn rollout(
             };
             let detail = look(&steer.job, client).await?;
             let path = format!("/v1/jobs/{}", detail.view.id);
-            // An older agent has no history, and would ignore the version.
-            client.get(&format!("{path}/history")).await?;
             let interrupts = Interrupts::catch()?;
             let answer = client.post_slowly(&format!("{path}/rollback?to={version}")).await?;
             follow(&detail, answer, detach, interrupts, client, out).await
