@@ -8,9 +8,7 @@ use gossip_core::container::Pull;
 use gossip_core::spec::COUNT_MAX;
 use starling_agent::host::dockerd::{Dockerd, Start};
 use starling_api::deploy::{ApplyRequest, JobReport};
-use starling_api::file::compose::{
-    LocalMount, LocalUse, Stack, StackJob, is_released, unseed_steps,
-};
+use starling_api::file::compose::{LocalMount, LocalUse, Stack, unseed_steps};
 use starling_api::file::project::{
     Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpEvent,
     UpRequest,
@@ -337,7 +335,7 @@ pub(super) fn warn(
     if !replicated.is_empty() {
         out.note(&format!("note: the live data of {replicated} is in the volume {}; `starling compose cp` and `exec` reach it", volume_name(&deployment.view.summary.name)));
     }
-    let note = |(job, mount): (&StackJob, &LocalMount)| match &mount.how {
+    let note = |mount: &LocalMount| match &mount.how {
         LocalUse::Seeded(volume) if *is_at_home => Some(format!(
             "the data of {} is in the volume {volume}. To move it into the directory, run as root: {}",
             mount.source.display(),
@@ -352,18 +350,10 @@ pub(super) fn warn(
             home.directory.as_deref().unwrap_or("their directory".as_ref()).display(),
             paths(|how| matches!(how, LocalUse::Bound | LocalUse::Live))
         )),
-        LocalUse::Shipped if *is_at_home && is_released(&job.spec) => Some(format!(
-            "{} is a shipped copy; `up --force-recreate` mounts it in place",
-            mount.source.display()
-        )),
         _ => None,
     };
-    let notes: BTreeSet<_> = stack
-        .jobs
-        .iter()
-        .flat_map(|job| job.local.iter().map(move |mount| (job, mount)))
-        .filter_map(note)
-        .collect();
+    let notes: BTreeSet<_> =
+        stack.jobs.iter().flat_map(|job| &job.local).filter_map(note).collect();
     notes.iter().for_each(|note| out.warn(&format!("warning: {note}")));
 }
 

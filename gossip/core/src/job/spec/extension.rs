@@ -125,13 +125,6 @@ impl Options {
     }
 }
 
-impl TaskSpec {
-    /// Leaves the task as a released agent reads it.
-    pub fn clear_options(&mut self) {
-        Options::default().exchange(self);
-    }
-}
-
 pub(super) fn store_options(task: &mut TaskSpec) {
     let options = Options::default().exchange(task);
     if options != Options::default() {

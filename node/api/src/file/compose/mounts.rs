@@ -19,7 +19,6 @@ use super::copies::{opts_out, overlap};
 use super::items;
 use super::keys::Keys;
 use super::placement::{Spread, Tie};
-use super::service::Rules;
 use crate::file::project::{ProjectJob, ProjectTask};
 use crate::file::storage::{self, Part, Parts};
 use crate::file::volume_options;
@@ -344,13 +343,7 @@ impl Mounts {
     }
 
     /// Returns whether the service stays on one node. It then needs no copies of that node's files.
-    pub(super) fn settle(
-        &mut self,
-        site: &Site<'_>,
-        rules: Rules,
-        spread: Spread,
-        tie: Tie,
-    ) -> bool {
+    pub(super) fn settle(&mut self, site: &Site<'_>, spread: Spread, tie: Tie) -> bool {
         let is_own = |source: &str| spread == Spread::No || !TIME_ZONE_FILES.contains(&source);
         let uses_machine = tie == Tie::Machine || (tie == Tie::Home && site.copies == 1);
         let has_host_path = self
@@ -384,7 +377,7 @@ impl Mounts {
             && !is_pinned
             && (needs_home || (spread == Spread::No && !has_own_volume));
         let uses_all = is_pinned || !self.avoids_originals;
-        let is_used = |own: &Original| rules == Rules::Current && (uses_all || own.is_needed);
+        let is_used = |own: &Original| uses_all || own.is_needed;
         for Original { at, bind, .. } in self.originals.drain(..).filter(is_used) {
             self.local[at].how = if is_pinned { LocalUse::Bound } else { LocalUse::Live };
             if is_pinned {
@@ -396,9 +389,7 @@ impl Mounts {
             }
         }
         // Their order must not depend on what other services do.
-        if rules == Rules::Current {
-            self.mounts.sort_by(|a, b| a.target().cmp(b.target()));
-        }
+        self.mounts.sort_by(|a, b| a.target().cmp(b.target()));
         is_pinned
     }
 

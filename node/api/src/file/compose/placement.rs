@@ -126,7 +126,7 @@ pub(super) fn place(job: &mut StackJob, spread: Spread, site: &Site<'_>) {
     }
 }
 
-pub(super) fn pin(job: &mut StackJob, node: NodeId) {
+fn pin(job: &mut StackJob, node: NodeId) {
     job.is_pinned = true;
     for group in &mut job.spec.groups {
         group.prefers = None;
@@ -153,8 +153,7 @@ impl Stack {
             else {
                 continue;
             };
-            let is_free =
-                |job: &StackJob| !job.is_pinned && !job.spec.global && !is_released(&job.spec);
+            let is_free = |job: &StackJob| !job.is_pinned && !job.spec.global;
             if let Some(owner) =
                 earlier.iter_mut().find(|job| job.spec.name == name && is_free(job))
             {

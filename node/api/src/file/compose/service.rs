@@ -56,19 +56,10 @@ const SAME: [(&str, &str); 33] = [
     ("deploy.resources.reservations.memory", "reserve_memory"),
 ];
 
-/// Whose defaults a translation has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rules {
-    Current,
-    /// Those of 16738fd4. They only serve to recognise a service whose file has not changed since.
-    Released,
-}
-
 pub(super) fn job(
     keys: &mut Keys<'_>,
     service: &str,
     site: &Site<'_>,
-    rules: Rules,
 ) -> Result<StackJob, Complaint> {
     let (deployed, endpoints) =
         (ProjectJob::current(site.deployed, service), keys.left["networks"].clone());
@@ -131,7 +122,7 @@ pub(super) fn job(
 
     let spread = Spread::of(&keys.fields);
     let mut mounts = Mounts::of(keys, (site, deployed), &docker_access, asks_to_heal)?;
-    let is_pinned = mounts.settle(site, rules, spread, tie.max(Tie::of(&keys.fields)));
+    let is_pinned = mounts.settle(site, spread, tie.max(Tie::of(&keys.fields)));
     let request = JobRequest::from_fields(&keys.fields).map_err(|error| {
         keys.fail(keys.origins.get(&error.field).map_or("", String::as_str), &error.reason)
     })?;
@@ -177,31 +168,27 @@ pub(super) fn job(
         unreplicated: mounts.unreplicated,
         is_pinned,
     };
-    if let Some(old) = deployed.filter(|_| rules == Rules::Released) {
-        as_released(&mut job, &old.spec);
-    } else {
-        job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
-        placement::place(&mut job, spread, site);
-        job.spec.heals |= asks_to_heal && job.spec.kind == JobKind::Service && spread == Spread::No;
-        job.spec
-            .labels
-            .extend((site.copies > 1).then(|| (FAILOVER_LABEL.to_owned(), "true".to_owned())));
-        if !may_rerun
-            && !["on_loss", "rerun", "reschedule", "heal"]
-                .iter()
-                .any(|field| keys.fields.contains_key(*field))
-        {
-            run_once(&mut job.spec);
-        }
-        let order: Vec<_> = job
-            .dependencies
+    job.spec.tasks_mut().for_each(|task| resources.claim_as_docker(shares, task));
+    placement::place(&mut job, spread, site);
+    job.spec.heals |= asks_to_heal && job.spec.kind == JobKind::Service && spread == Spread::No;
+    job.spec
+        .labels
+        .extend((site.copies > 1).then(|| (FAILOVER_LABEL.to_owned(), "true".to_owned())));
+    if !may_rerun
+        && !["on_loss", "rerun", "reschedule", "heal"]
             .iter()
-            .map(|(other, condition)| format!("{other}:{}:false", condition.as_compose()))
-            .collect();
-        job.spec
-            .labels
-            .extend((!order.is_empty()).then(|| (DEPENDS_ON_LABEL.to_owned(), order.join(","))));
+            .any(|field| keys.fields.contains_key(*field))
+    {
+        run_once(&mut job.spec);
     }
+    let order: Vec<_> = job
+        .dependencies
+        .iter()
+        .map(|(other, condition)| format!("{other}:{}:false", condition.as_compose()))
+        .collect();
+    job.spec
+        .labels
+        .extend((!order.is_empty()).then(|| (DEPENDS_ON_LABEL.to_owned(), order.join(","))));
     (site.check)(&job.spec).map(|()| job).map_err(|complaint| keys.fail("", &complaint.one_line()))
 }
 
@@ -221,16 +208,6 @@ fn inherit_volumes(old: &JobSpec, new: &mut ContainerSpec) {
         if !new.has_mount_at(volume.target()) {
             new.mounts.push(volume.clone());
         }
-    }
-}
-
-fn as_released(job: &mut StackJob, old: &JobSpec) {
-    job.spec.tasks_mut().for_each(|task| task.clear_options());
-    job.spec.after.clone_from(&old.after);
-    (job.spec.update.anew, job.is_pinned) = (old.update.anew, false);
-    let pinned = |spec: &JobSpec| spec.groups.first()?.named_node();
-    if let Some(node) = pinned(old).filter(|_| pinned(&job.spec).is_none()) {
-        placement::pin(job, node);
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Site<'a> {
     pub is_at_home: bool,
     /// Whether deployed services stay on their nodes, even if those are not the home.
     pub keeps_placement: bool,
-    /// Whether a service that a released agent deployed stays as it is while its file is unchanged.
+    /// Whether a deployed service that was meant to move keeps the paths that it mounts in place.
     pub keeps_released: bool,
     /// Looks at a path of the caller. `None` if it is missing.
     pub inspect: &'a dyn Fn(&Path) -> Option<LocalPath>,

@@ -15,13 +15,11 @@ use serde_json::Value;
 use super::canonical::text;
 use super::keys::Keys;
 use super::mounts::{LocalMount, LocalUse};
-use super::placement::is_released;
-use super::service::{self, Rules};
+use super::service;
 use super::{Project, Site, entries, invalid, items, networks, protection};
-use crate::deploy::are_alike;
 use crate::file::project::{
-    Condition, Home, Hostnames, NETWORK_LABEL, ProjectJob, Replace, ServiceRequest, UpRequest,
-    VOLUME_LABEL, start_order,
+    Condition, Home, Hostnames, NETWORK_LABEL, Replace, ServiceRequest, UpRequest, VOLUME_LABEL,
+    start_order,
 };
 use crate::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use crate::file::storage::Parts;
@@ -180,24 +178,8 @@ impl Project {
         value: &Value,
         site: &Site<'_>,
     ) -> Result<(StackJob, Vec<String>), Complaint> {
-        let translate = |site, rules| {
-            let mut keys = Keys::new(self, format!("services.{name}"), value);
-            Ok((service::job(&mut keys, name, site, rules)?, keys.finish()?))
-        };
-        let old = ProjectJob::current(site.deployed, name).filter(|old| {
-            site.keeps_released && site.copies == 1 && !old.is_removed && is_released(&old.spec)
-        });
-        // Where it could not bind a writable file, it shipped that as it did for a remote caller.
-        let remote = Site { home: &Home { directory: None, ..site.home.clone() }, ..*site };
-        let unchanged = old.and_then(|old| {
-            let is_bound = old.spec.groups.iter().any(|group| group.writes_host_paths());
-            let mut all = [site]
-                .into_iter()
-                .chain((!is_bound).then_some(&remote))
-                .flat_map(|site| translate(site, Rules::Released));
-            all.find(|(job, _): &(StackJob, _)| are_alike(&job.spec, &old.spec, true))
-        });
-        unchanged.map_or_else(|| translate(site, Rules::Current), Ok)
+        let mut keys = Keys::new(self, format!("services.{name}"), value);
+        Ok((service::job(&mut keys, name, site)?, keys.finish()?))
     }
 
     pub fn translate(&self, site: &Site<'_>) -> Result<Stack, Complaint> {
