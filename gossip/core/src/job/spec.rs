@@ -47,8 +47,8 @@ pub use project::{FAILOVER_LABEL, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 pub use sidecar::{MAIN, SIDECARS_MAX, is_sidecar_name};
 pub use task::{LogSpec, STOP_GRACE_MS, STOP_GRACE_MS_MAX, Streams, TaskSpec};
 pub use update::UpdateSpec;
+use versions::FIRST_VERSION;
 pub use versions::SPEC_VERSION;
-use versions::*;
 
 /// The namespace of jobs of which nobody said one.
 pub const DEFAULT_NAMESPACE: &str = "default";
@@ -364,33 +364,6 @@ impl JobSpec {
             }
             Some(schedule) => schedule.check().map_err(BadSpec::Schedule),
         }
-    }
-
-    /// The version that it is stored in.
-    pub fn format(&self) -> u32 {
-        let tasks = self.groups.iter().flat_map(|group| &group.tasks);
-        let has_layers = tasks.filter_map(|it| it.run.image()).any(|it| !it.layers.is_empty());
-        let words = [
-            (self.on_loss == OnLoss::Wait, LOSS_VERSION),
-            (self.schedule.is_some(), SCHEDULE_VERSION),
-            (!self.after.is_empty(), ORDER_VERSION),
-            (self.global, GLOBAL_VERSION),
-            (self.on_loss == OnLoss::NeverTwice, LEASE_VERSION),
-            (self.update.canaries.is_some(), CANARY_VERSION),
-            (self.schedule.as_ref().is_some_and(|it| it.is_never()), NEVER_VERSION),
-            (self.schedule.as_ref().is_some_and(|it| it.vixie), DOCKER_VERSION),
-            (self.gang, GANG_VERSION),
-            (self.resumes.is_some(), DOCKER_VERSION),
-            (self.quota.is_some(), QUOTA_VERSION),
-            (self.update.starts_first || self.update.rolls_back, LIFE_VERSION),
-            (self.reruns.is_some() || self.heal.is_some(), RERUN_VERSION),
-            (self.max_concurrent.is_some(), RERUN_VERSION),
-            (self.reschedules.is_some() || self.update.unavailable.is_some(), READY_VERSION),
-            (has_layers || self.heal == Some(Heal::Replacement), LAYERS_VERSION),
-        ];
-        let said = words.into_iter().filter(|(is_said, _)| *is_said).map(|(_, version)| version);
-        let needed = self.groups.iter().map(GroupSpec::version).chain(said);
-        needed.max().unwrap_or(FIRST_VERSION).max(self.version)
     }
 
     /// The spec as the blob that its hash names.

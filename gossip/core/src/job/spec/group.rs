@@ -6,11 +6,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    BadSpec, CLOCKS_VERSION, CONSTRAINT_VERSION, COUNT_MAX, DOCKER_VERSION, FIRST_VERSION,
-    GPU_VERSION, JOIN_VERSION, LEASE_VERSION, LIFE_VERSION, MANY_PORTS_VERSION, PORTS_VERSION,
-    Program, READY_VERSION, RERUN_VERSION, SHARE_VERSION, SIDECAR_VERSION, TaskSpec, Unknown,
-};
+use super::{BadSpec, COUNT_MAX, Program, TaskSpec, Unknown};
 use crate::id::NodeId;
 use crate::job::constraint::{CONSTRAINTS_MAX, Constraint, Place};
 use crate::job::container::{HostGrant, MountSpec};
@@ -123,7 +119,7 @@ impl GroupSpec {
         }
     }
 
-    /// Whether it uses something that came with the fetcher, which 0.1.0 cannot read.
+    /// Whether it uses something that came with the fetcher.
     pub fn has_mesos_options(&self) -> bool {
         !self.order.is_empty()
             || self.constraints.iter().any(Constraint::is_pattern)
@@ -152,43 +148,6 @@ impl GroupSpec {
         let [own, other] =
             [self, other].map(|it| (&it.spread, it.max_per_node, it.packs, it.prefers));
         own == other
-    }
-
-    /// The oldest format that has all it asks for.
-    pub(super) fn version(&self) -> u32 {
-        let has_clocks = |it: &TaskSpec| matches!(&it.run, Program::Container(it) if it.own_clocks);
-        match self {
-            _ if self.tasks.iter().any(|task| task.hooks.is_some() || task.discards_output) => {
-                super::HOOK_VERSION
-            }
-            _ if self.project_volume().is_some() => super::PROJECT_VOLUME_VERSION,
-            _ if self.has_mesos_options() => super::MESOS_VERSION,
-            _ if self.tasks.iter().any(|task| task.pod.is_some()) => super::POD_VERSION,
-            _ if self.mounts().any(|mount| matches!(mount, MountSpec::Share { .. })) => {
-                SHARE_VERSION
-            }
-            _ if self
-                .tasks
-                .iter()
-                .any(|task| task.open_ports() as u64 > crate::job::pool::ITEMS_MAX) =>
-            {
-                MANY_PORTS_VERSION
-            }
-            _ if self.tasks.iter().any(TaskSpec::has_docker_options) => DOCKER_VERSION,
-            _ if self.tasks.iter().any(|it| it.open_ports() > 0) => PORTS_VERSION,
-            _ if self.tasks.iter().any(|it| it.readiness.is_some()) => READY_VERSION,
-            _ if self.tasks.len() > 1 => SIDECAR_VERSION,
-            _ if self.rebalances => RERUN_VERSION,
-            _ if self.tasks.iter().any(has_clocks) => CLOCKS_VERSION,
-            _ if self.limit_kinds().contains(&LimitKind::High) => CLOCKS_VERSION,
-            _ if self.packs || self.neighbours().next().is_some() => LIFE_VERSION,
-            _ if self.tasks.iter().any(TaskSpec::has_words_of_life) => LIFE_VERSION,
-            _ if self.joins().is_some() => JOIN_VERSION,
-            _ if self.max_per_node.is_some() => LEASE_VERSION,
-            _ if !self.constraints.is_empty() => CONSTRAINT_VERSION,
-            _ if self.ask().gpus > 0 => GPU_VERSION,
-            _ => FIRST_VERSION,
-        }
     }
 
     /// The jobs that it is to be near to, or away from.

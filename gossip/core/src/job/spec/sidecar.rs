@@ -135,7 +135,7 @@ mod tests {
                 Ok(network) => {
                     let read =
                         JobSpec::from_blob(&spec.to_blob().expect("a blob").1).expect("good");
-                    assert_eq!(read.version, crate::job::spec::SIDECAR_VERSION);
+                    assert_eq!(read.version, 17);
                     assert!(read.groups[0].sidecars("web").eq([task(name, network)]));
                 }
                 Err(why) => {

@@ -247,7 +247,7 @@ impl TaskSpec {
         self.give_marathon_ports(items);
     }
 
-    /// Whether it uses a feature of [`DOCKER_VERSION`](super::DOCKER_VERSION).
+    /// Whether it uses a feature of format 21.
     pub(super) fn has_docker_options(&self) -> bool {
         self.log.is_some()
             || self.framework.is_some()
@@ -261,7 +261,7 @@ impl TaskSpec {
         self.health.as_ref().is_some_and(|health| health.spares)
     }
 
-    /// Whether it asks for what came with [`LIFE_VERSION`](super::LIFE_VERSION).
+    /// Whether it asks for what came with format 14.
     pub(super) fn has_words_of_life(&self) -> bool {
         let is_new =
             |it: &HealthSpec| it.spares || matches!(it.test, Some(HealthTest::Port { .. }));

@@ -253,7 +253,7 @@ fn the_newest_words_must_go_together_and_are_not_run_by_those_who_do_not_know_th
         let mut spec = JobSpec::of_task("job".to_owned(), kind, 1, task);
         say(&mut spec);
         match (JobSpec::from_blob(&spec.to_blob().expect("small").1), field) {
-            (Ok(read), None) => assert_eq!(read, JobSpec { version: RERUN_VERSION, ..spec }),
+            (Ok(read), None) => assert_eq!(read, JobSpec { version: 16, ..spec }),
             (Err(bad), Some(field)) => assert!(bad.to_string().starts_with(field), "{bad}"),
             (other, _) => panic!("row {row}: {other:?}"),
         }

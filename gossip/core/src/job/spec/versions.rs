@@ -1,94 +1,72 @@
-//! The versions of the job format.
+//! The format number that a job is stored with: the lowest that has all its options.
+//!
+//! The number is part of the spec's hash. Several nodes may write the same spec at once, as for a
+//! rollback or a pod that waited, so every row must agree with the previous release. A new option gets
+//! a new row, which lets that release still run the jobs without it.
 
-/// The newest version of the spec format that this code reads and writes. A job is written in
-/// the oldest that has all it asks for, so that older nodes run what they can, and decline
-/// what they would run without half of it.
-pub const SPEC_VERSION: u32 = HOOK_VERSION;
+use super::{GroupSpec, Heal, JobSpec, OnLoss, Program, TaskSpec};
+use crate::job::container::MountSpec;
+use crate::job::limits::LimitKind;
+use crate::job::pool::ITEMS_MAX;
 
-/// The first version, which every node reads.
+/// The newest format that this build reads and writes.
+pub const SPEC_VERSION: u32 = 27;
+
 pub(super) const FIRST_VERSION: u32 = 1;
 
-/// The version that came with GPUs.
-pub(super) const GPU_VERSION: u32 = 2;
+impl JobSpec {
+    /// The format that it is stored in. A stored spec never gets a lower one.
+    pub fn format(&self) -> u32 {
+        let tasks = self.groups.iter().flat_map(|group| &group.tasks);
+        let has_layers =
+            tasks.filter_map(|task| task.run.image()).any(|image| !image.layers.is_empty());
+        let schedule = self.schedule.as_ref();
+        let own = highest([
+            (4, self.on_loss == OnLoss::Wait),
+            (5, schedule.is_some()),
+            (6, !self.after.is_empty()),
+            (7, self.global),
+            (8, self.on_loss == OnLoss::NeverTwice),
+            (9, self.update.canaries.is_some()),
+            (10, schedule.is_some_and(|schedule| schedule.is_never())),
+            (11, self.gang),
+            (12, self.quota.is_some()),
+            (14, self.update.starts_first || self.update.rolls_back),
+            (16, self.reruns.is_some() || self.heal.is_some() || self.max_concurrent.is_some()),
+            (18, self.reschedules.is_some() || self.update.unavailable.is_some()),
+            (19, has_layers || self.heal == Some(Heal::Replacement)),
+            (21, self.resumes.is_some() || schedule.is_some_and(|schedule| schedule.vixie)),
+        ]);
+        self.groups.iter().map(group_format).fold(own.max(self.version), u32::max)
+    }
+}
 
-/// The version that came with constraints.
-pub(super) const CONSTRAINT_VERSION: u32 = 3;
+fn group_format(group: &GroupSpec) -> u32 {
+    let any = |has: fn(&TaskSpec) -> bool| group.tasks.iter().any(has);
+    highest([
+        (2, group.ask().gpus > 0),
+        (3, !group.constraints.is_empty()),
+        (8, group.max_per_node.is_some()),
+        (13, group.joins().is_some()),
+        (14, group.packs || group.neighbours().next().is_some()),
+        (14, any(TaskSpec::has_words_of_life)),
+        (15, group.limit_kinds().contains(&LimitKind::High)),
+        (15, any(|task| matches!(&task.run, Program::Container(own) if own.own_clocks))),
+        (16, group.rebalances),
+        (17, group.tasks.len() > 1),
+        (18, any(|task| task.readiness.is_some())),
+        (20, any(|task| task.open_ports() > 0)),
+        (21, any(TaskSpec::has_docker_options)),
+        (22, any(|task| task.open_ports() as u64 > ITEMS_MAX)),
+        (23, group.mounts().any(|mount| matches!(mount, MountSpec::Share { .. }))),
+        (24, any(|task| task.pod.is_some())),
+        (25, group.has_mesos_options()),
+        (26, group.project_volume().is_some()),
+        (27, any(|task| task.hooks.is_some() || task.discards_output)),
+    ])
+}
 
-/// The version that came with copies that are waited for: others would replace them.
-pub(super) const LOSS_VERSION: u32 = 4;
-
-/// The version that came with schedules: others would run such a job at once, and once.
-pub(super) const SCHEDULE_VERSION: u32 = 5;
-
-/// The version that came with jobs that start after others: older nodes would not wait.
-pub(super) const ORDER_VERSION: u32 = 6;
-
-/// The version that came with copies on each node: older ones would run one in all.
-pub(super) const GLOBAL_VERSION: u32 = 7;
-
-/// The version that came with copies that need leave to run, and with how many of them one node may
-/// have: older ones would not ask for the one, and not heed the other.
-pub(super) const LEASE_VERSION: u32 = 8;
-
-/// The version that came with updates that stop after some copies: older ones would replace all.
-pub(super) const CANARY_VERSION: u32 = 9;
-
-/// The version that came with jobs that run when they are dispatched: older ones know no such time.
-pub(super) const NEVER_VERSION: u32 = 10;
-
-/// The version that came with tasks that start together: older ones would start some.
-pub(super) const GANG_VERSION: u32 = 11;
-
-/// The version that came with quotas: older ones know no job that runs nothing.
-pub(super) const QUOTA_VERSION: u32 = 12;
-
-/// The version that came with copies in the network of another job's.
-pub(super) const JOIN_VERSION: u32 = 13;
-
-/// The version that came with time limits, checks at ports, pools, neighbours, and updates that
-/// start first or go back by themselves.
-pub(super) const LIFE_VERSION: u32 = 14;
-
-/// The version that came with time namespaces, and with memory above which a task is slowed down.
-pub(super) const CLOCKS_VERSION: u32 = 15;
-
-/// The version that came with limits to reruns and to tasks at a time, with the choice of which of
-/// two copies stays, and with copies that move to emptier nodes.
-pub(super) const RERUN_VERSION: u32 = 16;
-
-/// The version that came with groups of several tasks.
-pub(super) const SIDECAR_VERSION: u32 = 17;
-
-/// The version that came with checks of readiness, with failures that are tried elsewhere, and with
-/// updates in which some copies start first and others stop first.
-pub(super) const READY_VERSION: u32 = 18;
-
-/// The version that came with the layers of images, and with replacements that are said to stay: an
-/// older heir would call for another spec, without these words.
-pub(super) const LAYERS_VERSION: u32 = 19;
-
-/// The version that came with ports that the node chooses.
-pub(super) const PORTS_VERSION: u32 = 20;
-
-/// The version that added mount options, anonymous volumes, host namespaces, supplementary groups,
-/// log limits, resumed jobs, secrets and configs.
-pub(super) const DOCKER_VERSION: u32 = 21;
-
-/// The version that allowed more than eight ports which the node chooses.
-pub(super) const MANY_PORTS_VERSION: u32 = 22;
-
-/// The version that added NFS and SMB shares.
-pub(super) const SHARE_VERSION: u32 = 23;
-
-/// The version that added the containers of Kubernetes pods.
-pub(super) const POD_VERSION: u32 = 24;
-
-/// The version that added fetched URIs, the order of replicas, patterns in constraints, and
-/// Marathon's ports, checks and backoff.
-pub(super) const MESOS_VERSION: u32 = 25;
-
-/// The version that added project volumes.
-pub(super) const PROJECT_VOLUME_VERSION: u32 = 26;
-
-/// The version that added Compose's lifecycle hooks and the log driver `none`.
-pub(super) const HOOK_VERSION: u32 = 27;
+fn highest(rows: impl IntoIterator<Item = (u32, bool)>) -> u32 {
+    let used = rows.into_iter().filter_map(|(format, is_used)| is_used.then_some(format));
+    used.max().unwrap_or(FIRST_VERSION)
+}
