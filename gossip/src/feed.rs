@@ -328,6 +328,7 @@ impl Feed {
                 }
                 Some((from, heard)) = inlets.heard.recv(), if has_room => {
                     self.on_heard(from, heard);
+                    self.part(&mut inlets.swarm);
                 }
                 Some((from, stream)) = inlets.streams.recv() => {
                     self.tell_softly(Event::Stream { from, stream });

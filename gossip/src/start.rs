@@ -378,6 +378,7 @@ fn assemble(
                 watching.remember(*log);
             }
             book.learn(log.node, &card.addresses, now);
+            gatekeeper.note_card(*log, card);
         }
     }
     book.keep_out(&ruling.out);

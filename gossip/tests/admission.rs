@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use crate::support::{Node, in_an_hour, now, try_start};
-use gossip::{Event, JoinError, JournalError, Purpose, StartError};
+use gossip::{Entry, Event, JoinError, JournalError, Purpose, StartError};
+use gossip_core::fact::{LEVEL_MIN, NodeCard, Record};
 use gossip_core::grant::{Chain, Role};
 use gossip_core::invite::{Refused, Token};
 use gossip_core::moment::WallTime;
@@ -182,4 +183,26 @@ async fn a_failed_start_leaves_the_journal_alone() {
     let error = try_start(dir.path(), Purpose::Found).await.expect_err("damaged");
     assert!(matches!(error, StartError::Journal(JournalError::Corrupt { .. })), "{error}");
     assert!(std::fs::read(&journal).expect("journal") == bytes);
+}
+
+#[tokio::test]
+async fn an_agent_below_the_minimum_level_is_refused_until_it_is_upgraded() {
+    let mut a = Node::new(Purpose::Found).await;
+    let mut b = Node::join(a.invite(1).await).await;
+    let (id, port) = (b.id(), b.port());
+    a.sees(id).await;
+    let card = NodeCard { level: LEVEL_MIN - 1, ..b.card() };
+    b.append(vec![Entry::Fact(Record::Card(card))]).await;
+    a.until(|event| matches!(event, Event::PeerDown(node) if *node == id)).await;
+    let later = a.quiet().await;
+    assert!(!later.iter().any(|event| matches!(event, Event::PeerUp(_))), "{later:?}");
+    assert!(a.state.node(&id).is_some_and(NodeCard::is_outdated));
+
+    // Both nodes have stored the outdated card.
+    let b = Node::again(b.stop().await, port).await;
+    a.until_state(|state| state.node(&id).is_some_and(|card| !card.is_outdated())).await;
+    let later = a.quiet().await;
+    assert!(!later.iter().any(|event| matches!(event, Event::PeerDown(_))), "{later:?}");
+    a.stop().await;
+    b.stop().await;
 }

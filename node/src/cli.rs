@@ -151,7 +151,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     let Global { data, socket, peer, context, .. } = cli.global;
     match cli.command {
         Command::Version => return version::run(out),
-        Command::UpgradeCheck { formats } => return upgrade::check(&formats),
+        Command::UpgradeCheck { formats } => return upgrade::check(&formats, data.as_deref()),
         Command::UpgradeGuard => return block_on(host::guard::run()),
         Command::Manual(ref command) => return manual::run(command),
         Command::Demo { ui } => return block_on(crate::demo::run(ui.then_some(out))).map(|()| 0),

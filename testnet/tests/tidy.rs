@@ -292,3 +292,26 @@ fn only_the_store_sends_commits_to_the_core() {
         );
     }
 }
+
+/// The constants `NAME_LEVEL` that every supported release has reached.
+fn spent_levels(source: &str) -> Vec<&str> {
+    let levels = source.lines().filter_map(|line| {
+        let (name, value) = line.split_once("const ")?.1.split_once(": u32 = ")?;
+        name.ends_with("_LEVEL").then_some((name, value.trim_end_matches(';')))
+    });
+    let is_needed =
+        |value: &str| value.parse::<u32>().is_ok_and(|level| level > gossip_core::fact::LEVEL_MIN);
+    levels.filter(|(_, value)| !is_needed(value)).map(|(name, _)| name).collect()
+}
+
+#[test]
+fn every_feature_level_is_above_the_minimum() {
+    let min = gossip_core::fact::LEVEL_MIN;
+    let example = format!("pub const OLD_LEVEL: u32 = {min};\nconst NEW_LEVEL: u32 = {};", min + 1);
+    assert_eq!(spent_levels(&example), ["OLD_LEVEL"]);
+
+    let source =
+        fs::read_to_string(root().join("gossip/core/src/replica/fact.rs")).expect("a file");
+    let spent = spent_levels(&source);
+    assert!(spent.is_empty(), "delete {spent:?} and their checks: they are not above LEVEL_MIN");
+}

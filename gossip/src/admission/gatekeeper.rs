@@ -23,6 +23,7 @@ use crate::admission::members::Notice;
 use crate::store::writer::Order;
 
 mod duplicate_keys;
+mod outdated;
 mod removed;
 
 pub(crate) use duplicate_keys::{DOUBTS_MAX, Doubt};
@@ -51,6 +52,8 @@ pub(crate) enum GateError {
     Removed(NodeId, NodeId),
     #[error("another agent with its key is connected already")]
     Taken,
+    #[error("its agent is older than the previous release")]
+    Outdated,
     #[error("too many connections")]
     Full,
     #[error("admission timed out")]
@@ -106,6 +109,7 @@ pub(crate) struct Gatekeeper {
     twins: duplicate_keys::Twins,
     /// Removed nodes that said that they know it.
     told: Mutex<BTreeSet<NodeId>>,
+    outdated: Mutex<outdated::Outdated>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -129,6 +133,7 @@ impl Gatekeeper {
             passed: Mutex::default(),
             twins: duplicate_keys::Twins::default(),
             told: Mutex::default(),
+            outdated: Mutex::default(),
         }
     }
 
@@ -196,6 +201,9 @@ impl Gatekeeper {
             Reply::Welcome { chain, life } if !was_invited => {
                 check_member(&chain, &hello.cluster, asked)?;
                 self.check_standing(&chain, asked)?;
+                if self.is_outdated(asked, life) {
+                    return Err(GateError::Outdated);
+                }
                 return self.remember(*asked, chain, life).then_some(()).ok_or(GateError::Full);
             }
             Reply::Granted { chain, yours, life } if was_invited => {
@@ -262,6 +270,9 @@ impl Gatekeeper {
                 let against = mine.or_else(|| ruling.removals.standing(&theirs).against());
                 if let Some(proof) = against {
                     return Ok(Reply::Removed { proof: Box::new(proof.clone()) });
+                }
+                if may == Role::Member && self.is_outdated(&dialer, hello.life) {
+                    return Err(Refusal::Version(VERSION));
                 }
                 if may == Role::Member && self.is_elsewhere(&dialer, hello.life) {
                     return Err(Refusal::Elsewhere);

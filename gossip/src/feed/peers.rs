@@ -220,6 +220,12 @@ impl Feed {
             tracing::info!(node = %node.short(), "removed from the cluster, disconnected");
             disconnect(node, swarm);
         }
+        let gatekeeper = &self.gatekeeper;
+        let is_outdated = |node: &&NodeId| gatekeeper.is_outdated(node, gatekeeper.life_of(node));
+        for node in self.connections.keys().filter(is_outdated) {
+            tracing::warn!(node = %node.short(), "disconnected an agent older than the previous release");
+            disconnect(node, swarm);
+        }
     }
 
     /// Keeps the roster true.

@@ -57,6 +57,7 @@ impl Feed {
                     self.watch(Input::Life(*log));
                 }
                 self.on_card(log.node, &card.addresses);
+                self.ruled |= self.gatekeeper.note_card(*log, card);
             }
         }
         self.ruled |= committed.ruling.is_some();
@@ -182,7 +183,10 @@ impl Feed {
                 self.sync.told(from, [(log, next)]);
                 self.on_persisted(from, log, next);
             }
-            Frame::Pass(pass) => self.on_pass(from, pass),
+            Frame::Pass(pass) => {
+                self.ruled |= pass.log.node == from && self.gatekeeper.note_log(pass.log);
+                self.on_pass(from, pass);
+            }
             Frame::Said(statement) => self.on_said(from, &statement),
             Frame::Doubted(number) => self.on_doubted(from, number),
             Frame::Here(number) => self.gatekeeper.is_here(&from, number),

@@ -302,8 +302,8 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
         manager.agent.gossip.set_metered(directory.settings.metered).await;
         updater.is_metered = directory.settings.metered;
     }
-    let answering = directory.peers.iter().filter(|peer| peer.answers_probes);
-    let blocks = answering.map(|peer| (peer.id, directory.block(peer.block))).collect();
+    let blocks =
+        directory.peers.iter().map(|peer| (peer.id, directory.block(peer.block))).collect();
     hub.blocks.send_if_modified(|known| std::mem::replace(known, blocks) != *known);
     let has_services = !directory.services.is_empty()
         || !directory.floating.is_empty()

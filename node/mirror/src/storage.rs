@@ -14,3 +14,4 @@ pub(crate) mod superblock;
 mod table;
 
 pub(crate) const IMAGE: &str = "image";
+pub(crate) const CHECKSUMS: &str = "checksums";

@@ -21,7 +21,7 @@ use gossip_core::id::NodeId;
 
 use crate::daemon::system::{System, block_on};
 use crate::mounts;
-use crate::storage::IMAGE;
+use crate::storage::{CHECKSUMS, IMAGE};
 
 /// Starts the names of exported files.
 pub(crate) const DEVICE: &str = "device-";
@@ -92,6 +92,15 @@ impl Store {
     /// The volumes of which this node has a copy or votes.
     pub fn ids(&self) -> BTreeSet<u64> {
         self.list("")
+    }
+
+    /// Whether a daemon from before the previous release serves a volume. It keeps no checksums.
+    pub fn has_outdated_daemon(&self) -> bool {
+        self.ids().into_iter().map(|id| self.directory(id)).any(|directory| {
+            let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+            entries.any(|entry| entry.file_name().to_string_lossy().starts_with(DEVICE))
+                && !directory.join(CHECKSUMS).exists()
+        })
     }
 
     pub fn drafts(&self) -> BTreeSet<u64> {

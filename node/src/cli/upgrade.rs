@@ -1,6 +1,7 @@
 //! `upgrade`: previews an upgrade, uploads its release and follows it. The nodes need no client.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -68,9 +69,11 @@ fn bad_release(why: impl ToString) -> Complaint {
 }
 
 /// `starling upgrade-check`, which the running agent asks of a staged binary.
-pub(crate) fn check(formats: &str) -> Result<u8, Failed> {
+pub(crate) fn check(formats: &str, data: Option<&Path>) -> Result<u8, Failed> {
     starling_agent::upgrades::check_formats(formats)
         .map_err(|why| Complaint::new("bad_release", why).hint("upgrade by hand"))?;
+    data.map_or(Ok(()), |data| starling_agent::upgrades::check_previous(formats, data))
+        .map_err(|why| Complaint::new("bad_release", why).hint("nothing was changed"))?;
     super::version::run(Output { format: Format::Json })
 }
 

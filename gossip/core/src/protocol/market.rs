@@ -11,8 +11,7 @@ use crate::job::slot::{ClaimRank, Epoch, Generation, GroupName, SlotId};
 use crate::protocol::indices::Indices;
 use crate::protocol::lease;
 
-/// The most slots of one bid, and of a call that every version reads. Among members of
-/// [`crate::replica::fact::WIDE_CALLS`] one may cover a whole array.
+/// The most slots of one bid, and of a call unless it covers a whole array.
 pub const CALL_SLOTS_MAX: usize = 4096;
 
 /// A driver asks for bids on some slots of one group.

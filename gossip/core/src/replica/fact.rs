@@ -31,30 +31,16 @@ use crate::replica::log::Coverage;
 use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
 use crate::volume::Copies;
 
-/// Which rules this version knows of those that all must follow alike.
-pub const LEVEL: u32 = CLASSES;
+/// The feature level: which of the rules that all members must follow alike this build knows.
+///
+/// A feature that must wait for all members gets a constant `NAME_LEVEL` in this file.
+pub const LEVEL: u32 = 6;
 
-/// From this level on a node knows ingress classes, PersistentVolumes, ExternalName Services, large
-/// Secrets and orphaned workloads.
-pub const CLASSES: u32 = 6;
+/// The level of the previous release. A running agent below it is disconnected.
+pub const LEVEL_MIN: u32 = 6;
 
-/// From this level on a node verifies its volumes, confirms removals and reads retained values.
-pub const RETENTION: u32 = 5;
-
-/// From this level on a node reads objects, states its volumes and makes offers.
-pub const OBJECTS: u32 = 4;
-
-/// From this level on witnesses vote.
-pub const VOTES: u32 = 1;
-
-/// From this one a call may cover a whole array.
-pub const WIDE_CALLS: u32 = 2;
-
-/// From this one rounds of bids are written down.
-pub const ROUNDS: u32 = 2;
-
-/// From this one a node has ports to choose from.
-const PORTS: u32 = 3;
+/// The release that has [`LEVEL_MIN`].
+pub const PREVIOUS_RELEASE: &str = "0.2.0 (6799d1ba)";
 
 /// The longest that a claim says of its sidecars, in bytes.
 pub const AILING_BYTES_MAX: usize = 120;
@@ -164,8 +150,17 @@ impl NodeCard {
     /// Its pools, with its disk and its ports where nobody said what there is of those.
     pub fn offered(&self) -> Pools {
         let disk = (self.disk_bytes > 0).then(|| pool::disk(self.disk_bytes));
-        let ports = (self.level >= PORTS).then(pool::ports);
-        disk.into_iter().chain(ports).chain(self.pools.clone()).collect()
+        disk.into_iter().chain([pool::ports()]).chain(self.pools.clone()).collect()
+    }
+
+    /// Whether an agent older than the previous release wrote it. That agent may have stopped since.
+    pub fn is_outdated(&self) -> bool {
+        self.level < LEVEL_MIN
+    }
+
+    /// Whether `volumes` can be relied on. A stored card from before level 4 lists none.
+    pub fn lists_volumes(&self) -> bool {
+        self.level >= 4
     }
 }
 

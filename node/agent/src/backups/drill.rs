@@ -41,8 +41,7 @@ pub(crate) async fn refuse_in_drill(agent: &Agent, rule: &str) -> Result<(), Ser
 pub(super) fn condition(core: &Core) -> Condition {
     let is_unfinished =
         core.state().restore_origin().is_some_and(|origin| origin.ancestors.is_empty());
-    let older = core.state().nodes().find(|(node, _)| core.predates_settings(node));
-    let warning = older.map_or_else(|| if is_unfinished { UNFINISHED } else { NOTICE }.to_owned(), |(_, card)| format!("this cluster is a drill, but {} runs an older version and acts as production; fix: upgrade it, or stop it at once", card.name));
+    let warning = if is_unfinished { UNFINISHED } else { NOTICE }.to_owned();
     Condition::of_warning(Code::Drill, "cluster", warning, "")
 }
 

@@ -132,9 +132,9 @@ pub(super) fn take(reader: Reader<'_>, excluded: &[String]) -> (Manifest, Vec<St
 
 fn add_volumes(reader: Reader<'_>, manifest: &mut Manifest, excluded: &[String]) {
     let (core, moved) = (reader.core, crate::store::layouts::moved_volumes(reader));
-    let unlisted = core.state().nodes().filter(|(_, card)| card.level < gossip_core::fact::OBJECTS);
+    let unlisted = core.state().nodes().filter(|(_, card)| !card.lists_volumes());
     manifest.failures.extend(
-        unlisted.map(|(_, card)| format!("the volumes of {}: it runs an older version", card.name)),
+        unlisted.map(|(_, card)| format!("the volumes of {}: it has not been upgraded", card.name)),
     );
     let mut seen = BTreeSet::new();
     for volume in core.volume_views() {

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 
 use std::time::Duration;
 
-use gossip_core::fact::{NodeCard, RETENTION};
+use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::origin::{Ancestor, FormerMember, Origin};
 use gossip_core::overlay::FloatingAddress;
@@ -94,9 +94,10 @@ fn copy_command(backup: Option<&str>, name: &str, node: &str) -> String {
 }
 
 fn available(core: &Core) -> BTreeMap<NodeId, NodeCard> {
-    let nodes = core.state().nodes().filter(|(node, card)| {
-        **node == core.me() || (card.level >= RETENTION && !card.cordoned && !core.is_lost(node))
-    });
+    let nodes = core
+        .state()
+        .nodes()
+        .filter(|(node, card)| **node == core.me() || (!card.cordoned && !core.is_lost(node)));
     nodes.map(|(node, card)| (*node, card.clone())).collect()
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use gossip_core::condition::NodeCondition;
-use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Kind, ObjectName};
@@ -85,11 +84,10 @@ pub(super) fn coordinator(core: &Core) -> NodeId {
     // The coordinator's clock dates the backup.
     let has_time = |node: &NodeId| {
         core.node_conditions(node).all(|condition| condition != NodeCondition::ClockSkew)
-            || core.state().nodes().any(|(other, _)| core.predates_settings(other))
     };
     let bound =
         running.filter(can_finish).into_iter().chain(home.filter(has_time)).filter(is_present);
-    bound.chain(core.role_candidates(|card| card.level >= RETENTION)).next().unwrap_or(core.me())
+    bound.chain(core.role_candidates(|_| true)).next().unwrap_or(core.me())
 }
 
 pub(crate) fn report(core: &Core, now: WallTime) -> BackupStatus {

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_core::fact::RETENTION;
 use starling_api::frameworks::document::Collection;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -36,8 +35,7 @@ enum Chore {
 fn chore(reader: Reader<'_>, agent: &Principal, id: &str) -> Option<(Chore, Container)> {
     let (state, document) = (reader.core.state(), reader.documents.get(id)?);
     let container = || find::with_job(reader, agent, document);
-    // A released agent deletes the document itself, later and whatever is under its key by then.
-    let is_orphan = reader.removed_job_of(document).is_some() && state.level() >= RETENTION;
+    let is_orphan = reader.removed_job_of(document).is_some();
     if is_orphan || displaced_by(document).next().is_some() {
         let repair = if is_orphan { Chore::RemoveOrphan } else { Chore::Separate };
         return reader.leads(id).then_some(repair).zip(container());

@@ -69,7 +69,7 @@ fn see(core: &Core) -> Seen {
         .map(|(id, it)| (id, is_gone(&it.session.gateway), it))
         .map(|(id, gone, it)| (id, it, gone));
     let (lost, alive): (Vec<_>, Vec<_>) = core.state().nodes().partition(|(node, _)| is_gone(node));
-    let able = core.role_candidates(|card| card.level >= gossip_core::fact::OBJECTS);
+    let able = core.role_candidates(|_| true);
     let has_majority = alive.len() > lost.len();
     let is_deputy = has_majority && able.first() == Some(&core.me());
     Seen { all: all.collect(), has_majority, is_deputy }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::State;
-use gossip_core::fact::{ClaimState, NodeCard, OBJECTS};
+use gossip_core::fact::{ClaimState, NodeCard};
 use gossip_core::health::{Concern, HealthState};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::WallTime;
@@ -58,7 +58,7 @@ pub(super) fn agents(core: &Core) -> Vec<AgentInfo> {
         },
         is_lost: core.is_lost(id),
     };
-    core.state().nodes().filter(|(_, card)| card.level >= OBJECTS).map(agent).collect()
+    core.state().nodes().map(agent).collect()
 }
 
 pub(super) fn task_of(core: &Core, job: JobId) -> Option<FrameworkTaskView> {

@@ -1,19 +1,16 @@
 //! Fits a Mesos task or a Marathon app to the cluster, whichever front end it came through.
 
 use gossip_core::container::{DEFAULT_NETWORK, Networking};
-use gossip_core::fact::RETENTION;
 use gossip_core::spec::{GroupSpec, JobSpec, Program};
 use gossip_core::state::State;
 use starling_api::frameworks::marathon;
-use starling_api::frameworks::workload::released;
-use starling_api::types::Complaint;
 use starling_core::Core;
 
 use crate::agent::Agent;
 use crate::error::ServiceError;
 
 /// Returns notices for the user.
-pub(crate) fn fit(state: &State, spec: &mut JobSpec) -> Result<Vec<String>, ServiceError> {
+pub(crate) fn fit(state: &State, spec: &mut JobSpec) -> Vec<String> {
     let (namespace, mut notices) = (spec.namespace.clone(), Vec::new());
     for task in spec.tasks_mut().filter(|task| task.is_mesos_task()) {
         let Program::Container(container) = &mut task.run else { continue };
@@ -30,19 +27,7 @@ pub(crate) fn fit(state: &State, spec: &mut JobSpec) -> Result<Vec<String>, Serv
             notices.push(format!("networks: the default network stands in for {:.200}; `starling network create` makes one", missing.join(", ")));
         }
     }
-    if state.level() < RETENTION {
-        released::rewrite(spec);
-        if spec.groups.iter().any(GroupSpec::has_mesos_options) {
-            let complaint = Complaint::new(
-                "older_version",
-                "some nodes run a version that cannot read this change",
-            );
-            return Err(ServiceError::conflict(
-                complaint.hint("upgrade all nodes first; `starling node ls` shows their versions"),
-            ));
-        }
-    }
-    Ok(notices)
+    notices
 }
 
 /// The same for a job that is about to be stored. `old` is the version that it replaces.
@@ -70,7 +55,7 @@ pub(super) async fn stage(
     };
     let (notices, earlier, fitted) = agent.store.look(look).await?;
     *spec = fitted;
-    Ok(marathon::warnings(spec).into_iter().chain(notices?).chain(earlier).collect())
+    Ok(marathon::warnings(spec).into_iter().chain(notices).chain(earlier).collect())
 }
 
 /// As in Marathon, an app that is created again has new persistent volumes.

@@ -146,12 +146,6 @@ pub(super) async fn bind_claim(
             is_adopted = has_data;
             storage::apply_class(claim, &values(&classes), notes);
         } else if old.is_none() {
-            let field = if is_static {
-                "spec.volumeName: a PersistentVolume"
-            } else {
-                "spec.storageClassName: an unknown class"
-            };
-            kubernetes.require_upgrade(field).await?;
             notes.author = write.author();
         }
     }

@@ -32,7 +32,6 @@ pub(super) async fn stage(
     let keeps_job = matches!(resource, Resource::Deployment | Resource::DaemonSet);
     // This comes first, so that a StatefulSet does not adopt its pods again.
     if keeps_job || resource == Resource::StatefulSet {
-        kubernetes.require_upgrade("propagationPolicy: Orphan").await?;
         let (mut object, mut notes) = (owner.value.clone(), Notes::of(&owner.value));
         notes.is_orphaned = true;
         notes.store(&mut object);

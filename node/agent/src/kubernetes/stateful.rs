@@ -33,9 +33,6 @@ pub(super) async fn prepare(
     set: &Value,
     old: Option<&Value>,
 ) -> Result<BTreeSet<String>, ServiceError> {
-    if old.is_none() && !write.kubernetes.is_upgraded().await? {
-        return Err(super::workloads::needs_upgrade());
-    }
     let ordinals = stateful::ordinals(set);
     let is_new = old.is_none_or(|old| old["spec"]["template"] != set["spec"]["template"]);
     let dry_run = Write { mode: WriteMode::DryRun, ..write };

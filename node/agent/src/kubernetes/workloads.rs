@@ -1,18 +1,16 @@
 //! Adds to a commit what makes the job of a workload match its object.
 
 use gossip_core::container::{MountSpec, Share};
-use gossip_core::fact::{CLASSES, RETENTION};
 use gossip_core::id::JobId;
 use gossip_core::spec::{JobKind, JobSpec, Program};
 use serde_json::Value;
 use starling_api::access::Role;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory;
-use starling_api::frameworks::json::Bad;
 use starling_api::frameworks::kubernetes::admission::with_defaults;
-use starling_api::frameworks::kubernetes::pod::{PULL_SECRETS_LABEL, released};
-use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, Translated, translate};
-use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta, stateful};
+use starling_api::frameworks::kubernetes::pod::PULL_SECRETS_LABEL;
+use starling_api::frameworks::kubernetes::workloads::{TEMPLATE_LABEL, translate};
+use starling_api::frameworks::kubernetes::{Resource, applied, is_value_name, meta};
 use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 use starling_api::types::Change;
 use starling_core::view::JobState;
@@ -24,14 +22,6 @@ use crate::error::ServiceError;
 use crate::jobs::find;
 use crate::jobs::stage::Author;
 use crate::store::{Commit, Reader};
-
-const MIXED_VERSIONS: &str = "some nodes run version 0.1.0, so pods run as under that version";
-
-/// A released agent cannot see a job in the new form, and would start a second one on its claims.
-pub(super) fn needs_upgrade() -> ServiceError {
-    let why = "some nodes run version 0.1.0, which lacks what this needs; upgrade all nodes first";
-    Bad::Invalid(why.to_owned()).into()
-}
 
 /// What a job gets from its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,13 +55,16 @@ pub(super) fn is_final(resource: Resource) -> bool {
 fn next_spec(
     workload: Workload<'_>,
     current: &JobSpec,
-    (refresh, is_upgraded): (Refresh, bool),
+    refresh: Refresh,
     notices: &mut Vec<String>,
 ) -> Result<(JobSpec, bool), ServiceError> {
     let Workload { resource, object, stored, dependencies, .. } = workload;
-    let mut new = translate(resource, &with_defaults(resource, object), dependencies)?;
+    let new = translate(resource, &with_defaults(resource, object), dependencies)?;
     let before = applied::of(stored.map_or(object, |stored| &stored.value), current);
-    let mut old = translate(resource, &with_defaults(resource, &before), dependencies).ok();
+    // A job that 0.1.0 stored has no pod. The new translation replaces it whole.
+    let old = translate(resource, &with_defaults(resource, &before), dependencies)
+        .ok()
+        .filter(|_| current.pod().is_some());
     // `kubectl rollout restart` changes only an annotation of the template.
     let is_restart = old.as_ref().map_or(current, |old| &old.spec).labels.get(TEMPLATE_LABEL)
         != new.spec.labels.get(TEMPLATE_LABEL);
@@ -91,17 +84,6 @@ fn next_spec(
             .zip(&new.spec.groups)
             .for_each(|(group, new)| group.count = new.count);
         return Ok((spec, true));
-    }
-    if current.pod().is_none() {
-        // Without a base in the job's own form, the new translation replaces it whole.
-        old = old.and_then(|old| {
-            Some(Translated { spec: released::convert(&old.spec, dependencies)?, ..old })
-        });
-        match released::convert(&new.spec, dependencies) {
-            kept if !is_upgraded => new.spec = kept.ok_or_else(needs_upgrade)?,
-            Some(kept) if !replaces => new.spec = kept,
-            _ => {}
-        }
     }
     notices.extend(old.is_none().then(|| REPLACED_WHOLE.to_owned()));
     let mut spec =
@@ -167,22 +149,6 @@ pub(super) fn share_of(mount: &MountSpec) -> Option<&Share> {
 }
 
 impl Kubernetes {
-    /// Refuses what an older member would misread.
-    pub(super) async fn require_upgrade(&self, what: &str) -> Result<(), ServiceError> {
-        if self.agent.store.look(|core, _| core.state().level() < CLASSES).await? {
-            return Err(Bad::Invalid(format!(
-                "{what} needs a newer version than some nodes run; upgrade all nodes first"
-            ))
-            .into());
-        }
-        Ok(())
-    }
-
-    /// Whether no member is a released agent.
-    pub(super) async fn is_upgraded(&self) -> Result<bool, ServiceError> {
-        Ok(self.agent.store.look(|core, _| core.state().level() >= RETENTION).await?)
-    }
-
     /// Submits, starts or updates the job. Returns whether it must wait for a dependency instead.
     pub(super) async fn stage_workload(
         &self,
@@ -193,18 +159,12 @@ impl Kubernetes {
     ) -> Result<bool, ServiceError> {
         let Workload { resource, object, stored, job, dependencies } = workload;
         let was_waiting = stored.is_some_and(|stored| applied::is_waiting(&stored.value));
-        let is_upgraded = self.is_upgraded().await?;
-        commit.notices.extend((!is_upgraded).then(|| MIXED_VERSIONS.to_owned()));
         let Some(job) = job else {
             if refresh == Refresh::Metadata {
                 return Ok(was_waiting);
             }
             let mut new = translate(resource, object, dependencies)?;
             if new.missing.is_none() {
-                if !is_upgraded && stateful::owner_of(object).is_none() {
-                    new.spec =
-                        released::convert(&new.spec, dependencies).ok_or_else(needs_upgrade)?;
-                }
                 super::stateful::reuse_images(self, principal, &mut new.spec).await?;
                 super::host_paths::set_source_node(&self.agent, object, &mut new.spec).await?;
                 // Nodes that start the same waiting object submit the same job.
@@ -230,10 +190,7 @@ impl Kubernetes {
         let (spec, waits) = next_spec(
             workload,
             &job.spec,
-            (
-                if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
-                is_upgraded,
-            ),
+            if is_stopped && refresh == Refresh::Changes { Refresh::Values } else { refresh },
             &mut commit.notices,
         )?;
         if is_stopped && waits {

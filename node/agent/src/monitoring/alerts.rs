@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::sign::Key;
@@ -83,7 +82,7 @@ fn candidates(core: &Core) -> Vec<NodeId> {
     let is_up = |node: &NodeId| {
         !core.is_lost(node) && !core.judged_of(node).is_some_and(|judged| judged.opinion.is_gone())
     };
-    let able = core.state().nodes().filter(|(node, card)| card.level >= RETENTION && is_up(node));
+    let able = core.state().nodes().filter(|(node, card)| !card.is_outdated() && is_up(node));
     let mut all: Vec<_> = able.map(|(node, _)| *node).collect();
     all.sort_unstable();
     all
@@ -166,8 +165,6 @@ impl Alerts {
         }
         let mut commit = Commit::default();
         object.stage(serde_json::to_vec(&AddAlert::from(receiver)).ok(), &mut commit)?;
-        let effect = "send no alerts, and report no problems of their hosts";
-        commit.notices = super::older_nodes(&self.agent, effect).await?;
         Ok(Accepted { name, ..self.agent.commit(principal, commit, Ack::Replicated).await? })
     }
 

@@ -100,10 +100,6 @@ impl Syslog {
                 return Err(ServiceError::invalid(complaint));
             }
         }
-        let notices = match settings {
-            Some(_) => super::older_nodes(&self.agent, "forward no output").await?,
-            None => Vec::new(),
-        };
         let next = move |core: &Core| {
             let since =
                 core.state().value::<Configured>(&object()).map_or_else(wall_now, |old| old.since);
@@ -112,7 +108,7 @@ impl Syslog {
         let accepted =
             values::update(&self.agent, principal, object(), Ack::Replicated, next).await?;
         self.agent.audit(principal, "configure_syslog", "syslog");
-        Ok(Accepted { name: "syslog".to_owned(), notices, ..accepted })
+        Ok(Accepted { name: "syslog".to_owned(), ..accepted })
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {

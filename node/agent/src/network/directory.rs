@@ -69,8 +69,6 @@ pub(super) struct Member {
     pub(super) key: [u8; 32],
     pub(super) block: u32,
     pub(super) port: u16,
-    /// An older daemon expects four probes a second.
-    pub(super) answers_probes: bool,
     /// The multiaddrs of its card.
     pub(super) addresses: Vec<String>,
 }
@@ -166,7 +164,6 @@ impl Directory {
                 key: overlay.key.0[..].try_into().ok()?,
                 block: *block,
                 port: overlay.port,
-                answers_probes: card.level >= gossip_core::fact::RETENTION,
                 addresses,
             })
         };

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use gossip_core::fact::RETENTION;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::object_ref::{ObjectRef, Retained};
 use gossip_core::spec::{JobKind, JobSpec};
@@ -48,7 +47,7 @@ pub(crate) async fn before_update(
         let versions = state.version_of(&original).into_iter().flat_map(|now| [Some(now), None]);
         let mut copies: Vec<_> =
             versions.map(|version| Retained::Version(version).object(&original)).collect();
-        copies.retain(|copy| state.level() >= RETENTION && state.version_of(copy).is_none());
+        copies.retain(|copy| state.version_of(copy).is_none());
         let items: Vec<_> = copies.iter().cloned().map(Item::Object).collect();
         let usage = Usage::of_items(reader, &items);
         copies.retain(|copy| usage.is_used(&Item::Object(copy.clone())));
@@ -103,7 +102,7 @@ struct Review {
 fn review(reader: Reader<'_>) -> Review {
     let core = reader.core;
     let (state, mut review) = (core.state(), Review::default());
-    if core.role_candidates(|card| card.level >= RETENTION).first() != Some(&core.me()) {
+    if core.role_candidates(|_| true).first() != Some(&core.me()) {
         return review;
     }
     let retained = || state.objects_of(Kind::Retained).filter_map(|object| object.current());

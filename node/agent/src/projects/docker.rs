@@ -19,9 +19,6 @@ pub(super) async fn check(
     if home == agent.facts.node {
         return Ok(local(Json(start)).await?.0);
     }
-    if agent.store.look(move |core, _| core.predates_settings(&home)).await? {
-        return Ok(Vec::new());
-    }
     // Nothing starts on a node that is lost.
     let reply = lasting::call(agent, home, PATH, &start).await;
     reply.or_else(

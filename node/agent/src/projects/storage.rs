@@ -12,7 +12,6 @@ use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservati
 use starling_api::types::Complaint;
 use starling_api::volumes::VolumeReport;
 use starling_api::volumes::replication::ReplicationRequest;
-use starling_core::Core;
 
 use super::Projects;
 use super::inventory::ProjectName;
@@ -173,22 +172,11 @@ impl Projects {
         if storage::check_copies(copies.into()).map_err(ServiceError::invalid)? == 1 {
             return Ok(());
         }
-        let older = |core: &Core, _| {
-            core.state()
-                .nodes()
-                .find(|(node, _)| core.predates_settings(node))
-                .map(|(_, card)| card.name.clone())
-        };
         let (name, volume) =
             (project.qualified_volume(), self.volumes.find_volume(&project.volume()).await?);
         let old = volume.as_ref().and_then(|volume| Some(volume.replication.as_ref()?.settings));
         if old.is_some_and(|old| old.copies == copies) && bytes <= SMALL_BYTES {
             return Ok(());
-        }
-        if let Some(node) = self.agent.store.look(older).await? {
-            let complaint =
-                Complaint::new("cannot_replicate", format!("{node} runs an older version"));
-            return Err(ServiceError::conflict(complaint.hint("upgrade all nodes first")));
         }
         let used = match volume.as_ref().filter(|volume| !volume.copies.is_empty()) {
             Some(_) => {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::fact::RETENTION;
 use gossip_core::namespace::Policy;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::slot::check_name;
@@ -92,11 +91,6 @@ impl Service {
                 few(violations).join("; ")
             )
         }));
-        if agent.store.look(|core, _| core.state().level() < RETENTION).await? {
-            accepted
-                .notices
-                .push("nodes that run an older version ignore the policy; upgrade them".to_owned());
-        }
         Ok(accepted)
     }
 }

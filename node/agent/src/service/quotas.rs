@@ -19,7 +19,6 @@ use crate::host::clock::wall_now;
 use crate::objects::values;
 use crate::store::Commit;
 
-use gossip_core::fact::OBJECTS;
 use gossip_core::object::{Kind, ObjectName};
 
 impl Service {
@@ -63,12 +62,10 @@ impl Service {
             ServiceError::invalid(Complaint::new("bad_quota", "invalid quota").because(why))
         })?;
         let job = JobId::of_quota(&namespace);
-        // Older agents read a quota only from its job. One that exists is kept in step.
-        let needs_job = move |core: &Core, _| {
-            core.state().level() < OBJECTS || core.state().job(&job).is_some()
-        };
+        // A quota that was stored as a job is kept in step.
+        let has_job = move |core: &Core, _| core.state().job(&job).is_some();
         let name = format!("the quota of {namespace}");
-        if self.parts.agent.store.look(needs_job).await? {
+        if self.parts.agent.store.look(has_job).await? {
             let mut commit = Commit::default();
             commit.edit(JobEdit::Submit { job, spec: Box::new(spec) });
             self.parts.agent.commit(principal, commit, Ack::Local).await?;

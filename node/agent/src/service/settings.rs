@@ -10,7 +10,6 @@ use starling_core::effect::Ack;
 use super::Service;
 use crate::access::Principal;
 use crate::error::ServiceError;
-use crate::monitoring::nodes_without_settings;
 use crate::objects::values;
 
 impl Service {
@@ -29,11 +28,10 @@ impl Service {
         let next = move |core: &Core| {
             change.over(core.state().cluster_settings()).map(Some).map_err(ServiceError::invalid)
         };
-        let mut accepted =
+        let accepted =
             values::update(agent, principal, ClusterSettings::object(), Ack::Replicated, next)
                 .await?;
         agent.audit(principal, "configure_cluster", "settings");
-        accepted.notices.extend(nodes_without_settings(agent, "ignore the settings").await?);
         Ok(accepted)
     }
 }

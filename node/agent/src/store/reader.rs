@@ -3,7 +3,6 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::RETENTION;
 use gossip_core::id::JobId;
 use gossip_core::rendezvous;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
@@ -40,9 +39,9 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Whether this node repairs `subject`: it is the first of the fit members in rendezvous
-    /// order. Released agents repair nothing.
+    /// order.
     pub(crate) fn leads(self, subject: &str) -> bool {
-        let able = self.core.role_candidates(|card| card.level >= RETENTION);
+        let able = self.core.role_candidates(|_| true);
         able.contains(&self.core.me())
             && rendezvous::rank(subject.as_bytes(), &self.core.me(), &able) == 0
     }

@@ -26,7 +26,7 @@ use gossip_core::id::NodeId;
 use gossip_core::upgrade::{BuildId, Software};
 
 pub use self::installation::{Installation, Record};
-pub use self::staging::check_formats;
+pub use self::staging::{check_formats, check_previous};
 pub use self::trial::{GUARD_PID, Restart, Trial, dismiss_guard};
 pub(crate) use self::view::conditions;
 use crate::agent::Agent;

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
+use gossip_core::fact::{LEVEL, LEVEL_MIN, PREVIOUS_RELEASE};
 use gossip_core::upgrade::{Action, BuildId, SignedManifest, Software, Upgrade};
 use starling_api::remote::{FileKind, Manifest, ReleaseFile, is_older};
 use tokio::process::Command;
@@ -15,6 +17,9 @@ use super::archives::check_space;
 use super::{Error, Installation, Record, Upgrades, blocking};
 
 const CHECK_WITHIN: Duration = Duration::from_secs(60);
+
+/// The key of the running agent's feature level among the formats. 6799d1ba does not send it.
+const LEVEL_KEY: &str = "level";
 
 pub(super) enum Unstaged {
     /// It may work later, as after a full disk or a partition.
@@ -41,6 +46,24 @@ pub fn check_formats(json: &str) -> Result<(), String> {
     newer.map_or(Ok(()), |(name, own)| {
         Err(format!("the running release cannot read format {own} of the {name}"))
     })
+}
+
+/// Whether this build can follow the agent that sent these formats, and its mirror daemon.
+pub fn check_previous(json: &str, data: &Path) -> Result<(), String> {
+    let theirs: BTreeMap<String, u32> =
+        serde_json::from_str(json).map_err(|error| error.to_string())?;
+    match theirs.get(LEVEL_KEY) {
+        Some(level) if *level < LEVEL_MIN => {
+            Err(format!("the running release is too old; install {PREVIOUS_RELEASE} first"))
+        }
+        // Later agents also check their own build, for `--daemons`, and that must pass.
+        None if mirror::Store::new(&data.join("run")).has_outdated_daemon() => {
+            Err("the mirror daemon is older than its agent; run `starling upgrade --undo`, \
+                then `starling upgrade --daemons`, and upgrade again"
+                .to_owned())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The archive that a node with this build and these keys would install.
@@ -107,12 +130,14 @@ impl Upgrades {
     }
 
     async fn check_program(&self, build: &BuildId) -> Result<(), Error> {
+        let mut formats = formats();
+        formats.insert(LEVEL_KEY, LEVEL);
         let mut command = Command::new(self.installation.program(build));
         command
             .arg("--data")
             .arg(&self.agent.facts.data)
             .arg("upgrade-check")
-            .arg(serde_json::to_string(&formats())?)
+            .arg(serde_json::to_string(&formats)?)
             .stdin(Stdio::null())
             .kill_on_drop(true);
         let output = tokio::time::timeout(CHECK_WITHIN, command.output()).await??;
@@ -132,6 +157,24 @@ impl Upgrades {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_build_refuses_to_follow_an_outdated_agent_or_mirror_daemon() -> io::Result<()> {
+        let data = tempfile::tempdir()?;
+        let check = |json: &str| check_previous(json, data.path());
+        let at_level = |level: u32| check(&serde_json::json!({ "level": level }).to_string());
+        assert!(at_level(LEVEL_MIN - 1).is_err());
+
+        let volume = data.path().join("run/mirrors/0000000000000001");
+        std::fs::create_dir_all(&volume)?;
+        assert_eq!(check("{}"), Ok(()));
+        File::create(volume.join("device-00000001"))?;
+        assert!(check("{}").is_err_and(|why| why.contains("starling upgrade --daemons")));
+        assert_eq!(at_level(LEVEL), Ok(()));
+        File::create(volume.join("checksums"))?;
+        assert_eq!(check("{}"), Ok(()));
+        Ok(())
+    }
 
     #[test]
     fn a_build_refuses_to_follow_one_that_cannot_read_its_files() {

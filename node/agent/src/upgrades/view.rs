@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gossip_core::fact::NodeCard;
+use gossip_core::fact::{NodeCard, PREVIOUS_RELEASE};
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::upgrade::{BuildId, MIRROR_DAEMON, Step, Upgrade};
@@ -103,8 +103,21 @@ pub(super) fn view(core: &Core) -> UpgradeView {
     }
 }
 
+fn outdated_condition(card: &NodeCard) -> Condition {
+    let name = &card.name;
+    let cause = format!("{name} last ran {}, which is too old to connect", BuildId::of(card));
+    let hint =
+        format!("install {PREVIOUS_RELEASE} there first, or stop it and install this release");
+    Condition::new(Code::VersionSkew, name, cause, hint).on_node(name)
+}
+
 pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
-    let (UpgradeView { state, nodes, release, .. }, mut all) = (view(core), Vec::new());
+    let UpgradeView { state, mut nodes, release, .. } = view(core);
+    let outdated = Vec::from_iter(
+        core.state().nodes().map(|(_, card)| card).filter(|card| card.is_outdated()),
+    );
+    nodes.retain(|node| outdated.iter().all(|card| card.name != node.name));
+    let mut all = Vec::from_iter(outdated.into_iter().map(outdated_condition));
     let is_over = !matches!(state, UpgradeState::Running | UpgradeState::Failed);
     let common =
         release.filter(|release| is_over && nodes.iter().any(|node| node.build == *release));

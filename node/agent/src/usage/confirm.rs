@@ -8,7 +8,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
-use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use starling_core::Core;
 
@@ -54,7 +53,7 @@ pub(crate) fn unconfirmed_images(core: &Core) -> BTreeSet<Item> {
     images.flat_map(|image| image.ids()).map(Item::Image).collect()
 }
 
-/// Asks the members that `is_asked` selects. An older agent confirms by being reachable.
+/// Asks the members that `is_asked` selects.
 pub(crate) async fn ask(
     agent: &Agent,
     items: &Vec<Item>,
@@ -62,13 +61,13 @@ pub(crate) async fn ask(
 ) -> Result<Answers, ServiceError> {
     let members = |core: &Core, _| -> Vec<_> {
         let others = core.state().nodes().filter(|(node, _)| **node != core.me());
-        others.map(|(node, card)| (*node, core.is_lost(node), card.level)).collect()
+        others.map(|(node, _)| (*node, core.is_lost(node))).collect()
     };
     let mut members = agent.store.look(members).await?;
-    members.retain(|(node, ..)| !items.is_empty() && is_asked(node));
-    let ask_one = |(node, is_lost, level): (NodeId, bool, u32)| async move {
-        if is_lost || level < RETENTION {
-            return (node, (!is_lost).then(BTreeSet::new));
+    members.retain(|(node, _)| !items.is_empty() && is_asked(node));
+    let ask_one = |(node, is_lost): (NodeId, bool)| async move {
+        if is_lost {
+            return (node, None);
         }
         match tokio::time::timeout(ANSWER_WITHIN, peer::tell(agent, node, PATH, items)).await {
             Ok(Ok((status, body))) => (node, decode_reply(status, &body).ok()),

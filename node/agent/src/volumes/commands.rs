@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::reference;
@@ -29,7 +28,7 @@ use crate::store::Reader;
 use crate::usage::{Ignoring, Item, Usage};
 
 use super::Name;
-use super::lookup::{no_such_volume, older_version, parse, views};
+use super::lookup::{no_such_volume, parse, views};
 
 impl VolumeManager {
     pub(crate) async fn list_volumes(
@@ -78,7 +77,7 @@ impl VolumeManager {
                 ));
             }
             let node = match &request.node {
-                Some(node) => Some(self.holder_named(node).await?),
+                Some(node) => Some(self.node_named(node).await?),
                 None => None,
             };
             let notices =
@@ -87,7 +86,7 @@ impl VolumeManager {
         }
         if let Some(node) = &request.node {
             let call = Call::Create { namespace: name.0.clone(), name: name.1.clone() };
-            holder::call(self, self.holder_named(node).await?, call).await?;
+            holder::call(self, self.node_named(node).await?, call).await?;
             self.await_volume(&name, has_current_copy).await;
         }
         self.edit_settings(principal, &name, move |settings| {
@@ -158,7 +157,7 @@ impl VolumeManager {
         request: MoveVolume,
     ) -> Result<VolumeView, ServiceError> {
         let name = self.changeable(principal, name).await?;
-        let (volume, to) = (self.volume(&name).await?, self.holder_named(&request.node).await?);
+        let (volume, to) = (self.volume(&name).await?, self.node_named(&request.node).await?);
         if let Some(mirror) = self.mirror(&name).await? {
             self.move_mirror(&volume, mirror, to).await?;
             self.changed(principal, "move_volume", &name);
@@ -290,8 +289,7 @@ impl VolumeManager {
                     self.new_name(principal, text).await?;
                 }
                 let node = query.node.unwrap_or(self.agent.facts.node.to_string());
-                holder::import(self, self.holder_named(&node).await?, name.clone(), archive)
-                    .await?;
+                holder::import(self, self.node_named(&node).await?, name.clone(), archive).await?;
                 self.await_volume(&name, has_current_copy).await;
                 self.edit_settings(principal, &name, |settings| settings.declared = true).await?;
             }
@@ -311,9 +309,6 @@ impl VolumeManager {
                 "wait for it, or stop the volume's jobs and run `starling volume abandon` first";
             return Err(unreachable(&copy, hint));
         }
-        if self.level_of(&copy).await? < RETENTION {
-            return Err(older_version(&copy.node));
-        }
         let notices =
             holder::refill(self, copy.node_id, (copy.key(), query.replace), archive).await?;
         let is_back = |now: &VolumeView| {
@@ -323,15 +318,9 @@ impl VolumeManager {
         Ok(notices)
     }
 
-    async fn level_of(&self, copy: &CopyView) -> Result<u32, ServiceError> {
-        Ok(self.node_named(&copy.node_id.to_string()).await?.1)
-    }
-
     /// Fails if the copy's node finds it missing.
     async fn check_copy(&self, copy: &CopyView) -> Result<(), ServiceError> {
-        if self.level_of(copy).await? >= RETENTION {
-            holder::call(self, copy.node_id, Call::Check(copy.key())).await?;
-        }
+        holder::call(self, copy.node_id, Call::Check(copy.key())).await?;
         Ok(())
     }
 
@@ -353,7 +342,7 @@ impl VolumeManager {
         let is_whole = query.node.is_none();
         for copy in copies {
             let is_final = query.force || !is_whole || !copy.is_needed();
-            let call = match is_final && self.level_of(copy).await? >= RETENTION {
+            let call = match is_final {
                 true => Call::Purge(copy.key()),
                 false => Call::Remove(copy.key()),
             };

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use gossip_core::fact::OBJECTS;
 use gossip_core::id::NodeId;
 use gossip_core::spec::reference;
 use starling_api::types::Complaint;
@@ -77,18 +76,12 @@ impl VolumeManager {
         self.unused_name(principal, text).await
     }
 
-    pub(crate) async fn node_named(&self, text: &str) -> Result<(NodeId, u32), ServiceError> {
+    pub(crate) async fn node_named(&self, text: &str) -> Result<NodeId, ServiceError> {
         let text = text.to_owned();
         let find = move |core: &Core, now: Now| {
-            let id = crate::peer::members::find(core, now.moment, &text)?.id;
-            Ok((id, core.state().node(&id).map_or(0, |card| card.level)))
+            Ok(crate::peer::members::find(core, now.moment, &text)?.id)
         };
         self.agent.store.look(find).await?
-    }
-
-    pub(crate) async fn holder_named(&self, text: &str) -> Result<NodeId, ServiceError> {
-        let (node, level) = self.node_named(text).await?;
-        (level >= OBJECTS).then_some(node).ok_or_else(|| older_version(text))
     }
 
     /// The copies on a node, or all.
@@ -98,7 +91,7 @@ impl VolumeManager {
         node: Option<&str>,
     ) -> Result<Vec<CopyView>, ServiceError> {
         let Some(text) = node else { return Ok(volume.copies.clone()) };
-        let (node, _) = self.node_named(text).await?;
+        let node = self.node_named(text).await?;
         let copies: Vec<_> =
             volume.copies.iter().filter(|it| it.node_id == node).cloned().collect();
         let missing = || no_such_volume(format!("{text} has no copy of {}", volume.reference()));
@@ -176,11 +169,6 @@ pub(super) fn views(reader: Reader<'_>) -> Vec<VolumeView> {
         volume.used_by = usage.names(&Item::volume(&volume.namespace, &volume.name));
     }
     all
-}
-
-pub(super) fn older_version(node: &str) -> ServiceError {
-    let complaint = Complaint::new("volume", format!("{node} runs an older version"));
-    ServiceError::conflict(complaint.hint("upgrade it"))
 }
 
 pub(super) fn no_such_volume(message: String) -> ServiceError {

@@ -1,7 +1,6 @@
 //! The command and container that Mesos tasks and Marathon apps have in common, as a `TaskSpec`.
 
 mod container;
-pub mod released;
 
 use std::collections::BTreeMap;
 

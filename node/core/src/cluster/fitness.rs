@@ -67,7 +67,7 @@ impl Cluster {
         has_changed
     }
 
-    /// `None` for a released agent, and before a peer's first advert.
+    /// `None` before a peer's first advert.
     pub(crate) fn stated_conditions(&self, node: &NodeId) -> Option<&NodeConditions> {
         match *node == self.me {
             true => Some(&self.fitness.conditions),
@@ -97,21 +97,13 @@ impl Cluster {
         if self.conditions(node).any(NodeCondition::affects_tasks) { 400_000 } else { 0 }
     }
 
-    /// Whether a peer's advert shows that it knows neither conditions nor the cluster's settings.
-    pub(crate) fn predates_settings(&self, node: &NodeId) -> bool {
-        self.advert_of(node).is_some() && self.stated_conditions(node).is_none()
-    }
-
-    /// The fit ones of a role's candidates, or else those whose disks work, or else all. A released agent
-    /// would not notice that the role has passed to it, so beside one all remain.
+    /// The fit ones of a role's candidates, or else those whose disks work, or else all.
     pub(crate) fn fittest(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         let rank = |node: &NodeId| {
             self.conditions(node).map(|condition| condition.refusal().is_some()).max()
         };
-        if !nodes.iter().any(|node| self.predates_settings(node)) {
-            let best = nodes.iter().map(rank).min();
-            nodes.retain(|node| Some(rank(node)) == best);
-        }
+        let best = nodes.iter().map(rank).min();
+        nodes.retain(|node| Some(rank(node)) == best);
         nodes
     }
 }

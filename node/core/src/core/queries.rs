@@ -268,11 +268,6 @@ impl Core {
         self.cluster.may_be_stale(node)
     }
 
-    /// Whether a peer's advert shows that it knows neither conditions nor the cluster's settings.
-    pub fn predates_settings(&self, node: &NodeId) -> bool {
-        self.cluster.predates_settings(node)
-    }
-
     /// The fit ones of these nodes, or all if none is fit.
     pub fn fittest(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
         self.cluster.fittest(nodes)
@@ -280,8 +275,8 @@ impl Core {
 
     /// The members among which to choose for a role that one node has at a time, by id.
     pub fn role_candidates(&self, is_able: impl Fn(&NodeCard) -> bool) -> Vec<NodeId> {
-        let able =
-            self.state().nodes().filter(|(node, card)| is_able(card) && !self.is_given_up(node));
+        let members = self.state().nodes().filter(|(_, card)| !card.is_outdated());
+        let able = members.filter(|(node, card)| is_able(card) && !self.is_given_up(node));
         let mut nodes: Vec<_> = able.map(|(node, _)| *node).collect();
         nodes.sort_unstable();
         self.fittest(nodes)

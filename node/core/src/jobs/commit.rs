@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::fact::{Entry, RETENTION, Record};
+use gossip_core::fact::{Entry, Record};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::{Edit, JobIntent};
 use gossip_core::object::{Blob, Body, Kind, Object, ObjectKeys, ObjectName};
@@ -122,10 +122,8 @@ impl Values {
         if self.restart(state, spec) {
             (spec.update.anew, spec.update.went_back) = (spec.update.anew.wrapping_add(1), None);
         }
-        if state.level() >= RETENTION {
-            let old = spec.clone();
-            spec.set_versions(|name| self.0.get(name).copied().or_else(|| old.version_of(name)));
-        }
+        let old = spec.clone();
+        spec.set_versions(|name| self.0.get(name).copied().or_else(|| old.version_of(name)));
     }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{NodeCard, VOTES};
+use gossip_core::fact::NodeCard;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::lease::WITNESSES_MIN;
 use gossip_core::moment::Moment;
@@ -228,7 +228,7 @@ fn proposal(cluster: &Cluster, job: &JobId, panel: &Panel) -> Option<Vec<NodeId>
     // Whose disk is full neither votes nor hears of votes; of one that is cordoned nobody knows that.
     let follows = |(node, card): (&NodeId, &NodeCard)| {
         let is_able = !alive.contains(node) || !cluster.declines(node);
-        card.level >= VOTES && (is_able || (card.cordoned && !has_copy(node)))
+        is_able || (card.cordoned && !has_copy(node))
     };
     let may = living.first() == Some(&cluster.me())
         && living.len() >= most

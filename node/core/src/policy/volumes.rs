@@ -18,7 +18,7 @@ pub(crate) mod recovery;
 
 use std::collections::BTreeSet;
 
-use gossip_core::fact::{OBJECTS, TaskEnd};
+use gossip_core::fact::TaskEnd;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Decline;
 use gossip_core::slot::{ClaimRank, Generation, SlotId};
@@ -115,7 +115,7 @@ fn unstated_home(
     let group = spec.group(&slot.group).filter(|it| spec.waits_for_volumes(it))?;
     let last = last_placement(cluster, slot)?;
     let mut data = volumes.iter().filter(|it| !it.is_cache()).peekable();
-    let is_old = cluster.state().node(&last.node).is_some_and(|card| card.level < OBJECTS);
+    let is_old = cluster.state().node(&last.node).is_some_and(|card| !card.lists_volumes());
     let is_unstated = match data.peek() {
         None => group.has_anonymous_volumes(),
         Some(_) => is_old || data.all(|it| it.copies.is_empty() && it.mirror.is_none()),

@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use gossip_core::fact::WIDE_CALLS;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::intent::JobIntent;
 use gossip_core::market::{CALL_SLOTS_MAX, Call, Draw, DrawId, Message};
@@ -185,7 +184,6 @@ fn is_plain_array(cluster: &Cluster, spec: &JobSpec) -> bool {
 /// The most slots that one call for a job may name.
 pub(super) fn call_width(cluster: &Cluster, spec: &JobSpec) -> usize {
     let is_wide = spec.groups.iter().any(|it| it.count as usize > CALL_SLOTS_MAX)
-        && is_plain_array(cluster, spec)
-        && cluster.state().nodes().all(|(_, card)| card.level >= WIDE_CALLS);
+        && is_plain_array(cluster, spec);
     if is_wide { COUNT_MAX as usize } else { CALL_SLOTS_MAX }
 }

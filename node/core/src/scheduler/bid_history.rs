@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::fact::{Entry, ROUNDS, Record};
+use gossip_core::fact::{Entry, Record};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::moment::{Moment, WallTime};
 use gossip_core::room::Room;
@@ -64,8 +64,7 @@ impl Scheduler {
         }
         let mut all = std::mem::take(&mut self.rounds.unwritten);
         all.retain(|job, _| cluster.state().job(job).is_some_and(|it| !it.removed));
-        // Who cannot read all of a checkpoint does not learn from it which jobs are gone.
-        if !all.is_empty() && cluster.state().nodes().all(|(_, card)| card.level >= ROUNDS) {
+        if !all.is_empty() {
             out.append(all.values().cloned().map(Record::Round).map(Entry::Fact).collect());
         }
         self.rounds.written = all;

@@ -94,7 +94,7 @@ impl Scheduler {
     }
 }
 
-/// Whether this node leaves a job to a peer with a current view. A released agent would not take it.
+/// Whether this node leaves a job to a peer with a current view.
 pub(super) fn stands_down(cluster: &Cluster, job: &JobId) -> bool {
     let takes_over =
         |node: &NodeId| cluster.stated_conditions(node).is_some() && !cluster.may_be_stale(node);

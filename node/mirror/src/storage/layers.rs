@@ -18,7 +18,7 @@ const INCOMPLETE: &str = "incomplete";
 /// The overlay is complete, and its merge has begun.
 const MERGING: &str = "staging-complete";
 /// The log, the checksums and the blocks.
-const BASE: [&str; 3] = ["intent", "checksums", IMAGE];
+const BASE: [&str; 3] = ["intent", super::CHECKSUMS, IMAGE];
 const OVERLAY: [&str; 3] = ["staging-intent", "staging-checksums", "staging-blocks"];
 /// An overlay leaves as much free space as it has taken, up to this.
 const HEADROOM_BYTES: u64 = 1 << 30;

@@ -13,7 +13,6 @@ use starling_api::frameworks::json::{Bad, Field};
 use starling_api::frameworks::marathon::groups::{self, Groups, id_of};
 use starling_api::frameworks::marathon::{self, absolute_id, service_ports};
 use starling_api::frameworks::rebase::{rebase, unpin_images};
-use starling_api::frameworks::workload::released;
 use starling_api::query::StopQuery;
 use starling_api::types::{Change, Submission};
 
@@ -234,14 +233,18 @@ pub(super) fn changed(
     // A partial update keeps what another front end has changed and the definition does not show.
     let translate =
         |app: &AppView| marathon::service(&marathon::definition(&app.spec)?, "/", &all.agents).ok();
-    let Some((current, mut before)) =
+    let Some((current, before)) =
         old.filter(|_| is_partial).and_then(|app| Some((app, translate(app)?)))
     else {
         return Ok(new);
     };
-    // An app from 0.1.0 changes to the fetcher when its tasks are replaced anyway.
-    if released::fetches_in_shell(&current.spec) && !before.runs_like(&new) {
-        released::rewrite(&mut before);
+    // An app that 0.1.0 stored downloads in its command. It changes to the fetcher when its tasks are
+    // replaced anyway.
+    let uses_fetcher = |spec: &JobSpec| {
+        spec.groups.iter().flat_map(|group| &group.tasks).any(|task| !task.downloads().is_empty())
+    };
+    if uses_fetcher(&before) && !uses_fetcher(&current.spec) && !before.runs_like(&new) {
+        return Ok(new);
     }
     let mut spec = rebase(&before, &new, &current.spec)?;
     // Scaling must not replace tasks because a tag has moved.

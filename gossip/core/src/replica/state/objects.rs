@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::DeserializeOwned;
 
 use super::{State, Touched};
-use crate::fact::{LEVEL, RETENTION};
 use crate::id::{JobId, NodeId};
 use crate::mirror::{self, Mirror};
 use crate::namespace::{self, Policy};
@@ -113,15 +112,10 @@ impl State {
         Some(self.object(&name.id())?.current()?.0)
     }
 
-    /// Ties a service to the current versions of its secrets and configs, once all members can.
+    /// Ties a service to the current versions of its secrets and configs.
     pub fn pin_versions(&self, spec: &mut JobSpec) {
-        let is_pinned = spec.kind == JobKind::Service && self.level() >= RETENTION;
+        let is_pinned = spec.kind == JobKind::Service;
         spec.set_versions(|name| self.version_of(name).filter(|_| is_pinned));
-    }
-
-    /// The level that all members support.
-    pub fn level(&self) -> u32 {
-        self.nodes().map(|(_, card)| card.level).min().unwrap_or(LEVEL)
     }
 
     /// The settings of a volume, if it has an object.

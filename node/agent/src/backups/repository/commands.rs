@@ -70,13 +70,12 @@ impl Backups {
         }))
     }
 
-    /// A released coordinator knows no maintenance.
     async fn maintainer(&self) -> Result<gossip_core::id::NodeId, Gone> {
         self.agent
             .store
             .look(|core, _| {
                 Some(status::coordinator(core))
-                    .filter(|node| !core.predates_settings(node) && !core.is_lost(node))
+                    .filter(|node| !core.is_lost(node))
                     .unwrap_or(core.me())
             })
             .await

@@ -117,7 +117,7 @@ impl Restore {
                 .map_err(|error| error.hint("name the new volume with --as NAME"))?;
         }
         let node = match &wanted.node {
-            Some(node) => volumes.holder_named(node).await?,
+            Some(node) => volumes.node_named(node).await?,
             None => Some(item.node)
                 .filter(|node| self.cards.contains_key(node))
                 .unwrap_or(self.backups.agent.facts.node),
@@ -163,7 +163,7 @@ impl Restore {
                     core.state().nodes().any(|(node, _)| *node == old)
                 };
                 let node = match &wanted.node {
-                    Some(node) => volumes.holder_named(node).await?,
+                    Some(node) => volumes.node_named(node).await?,
                     None if self.backups.agent.store.look(is_member).await? => old,
                     None => me,
                 };

@@ -50,7 +50,7 @@ impl Session {
                                 *unset = user.cloned();
                             }
                         }
-                        crate::jobs::mesos::fit(state, &mut task.spec)?;
+                        crate::jobs::mesos::fit(state, &mut task.spec);
                         rules.job(&mut task.spec)
                     });
                     all.collect::<Result<NewPorts, _>>()

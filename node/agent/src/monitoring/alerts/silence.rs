@@ -42,12 +42,9 @@ impl Alerts {
         let start = wall_now();
         let period =
             (start, WallTime(if duration_s == 0 { 0 } else { start.0 + duration_s * 1000 }));
-        let mut accepted =
+        let accepted =
             values::put(&self.agent, principal, object(), Ack::Replicated, Some(period)).await?;
         self.agent.audit(principal, "silence_alerts", &format!("{duration_s}s"));
-        accepted.notices.extend(
-            crate::monitoring::nodes_without_settings(&self.agent, "ignore a silence").await?,
-        );
         Ok(accepted)
     }
 }

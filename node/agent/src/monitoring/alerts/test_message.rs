@@ -29,10 +29,8 @@ pub(crate) async fn local(
 impl Alerts {
     pub(crate) async fn test(&self, request: TestAlerts) -> Result<AlertTest, ServiceError> {
         crate::backups::refuse_in_drill(&self.agent, "sends no alert").await?;
-        let other = |core: &Core, _| {
-            sender(core, &stored_queues(core))
-                .filter(|node| *node != core.me() && !core.predates_settings(node))
-        };
+        let other =
+            |core: &Core, _| sender(core, &stored_queues(core)).filter(|node| *node != core.me());
         match self.agent.store.look(other).await? {
             Some(node) => peer::lasting::call(&self.agent, node, PATH, &request).await,
             None => self.send_test(request).await,

@@ -118,33 +118,12 @@ impl Follower {
 
     /// Sends what is wished for.
     pub(crate) async fn run(&mut self) -> Result<(), Left> {
-        if self.filter != Filter::default() {
-            self.warn_of_older_nodes().await?;
-        }
         match self.wish {
             Wish::Past => self.once().await,
             _ => {
                 tokio::time::timeout(self.filter.time_left(), self.follow()).await.unwrap_or(Ok(()))
             }
         }
-    }
-
-    async fn warn_of_older_nodes(&self) -> Result<(), Left> {
-        let nodes: BTreeSet<_> =
-            self.tasks().await.into_iter().flatten().filter_map(|task| task.node).collect();
-        let older = move |core: &starling_core::Core, _| {
-            let cards = nodes.iter().filter_map(|node| core.state().node(node));
-            Vec::from_iter(
-                cards
-                    .filter(|card| card.level < gossip_core::fact::RETENTION)
-                    .map(|card| card.name.clone()),
-            )
-        };
-        for node in self.service.parts.agent.store.look(older).await.unwrap_or_default() {
-            let message = format!("{node} runs an older version, which sends all of its output");
-            self.lines.item(&LogItem::notice(message)).await?;
-        }
-        Ok(())
     }
 
     async fn tasks(&self) -> Option<Vec<TaskView>> {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use gossip_core::fact::RETENTION;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, Replication};
 use starling_api::types::Complaint;
@@ -112,17 +111,12 @@ impl VolumeManager {
     ) -> Result<Vec<NodeId>, ServiceError> {
         let look = |core: &Core, _| {
             (
-                core.state().level(),
                 core.state().mirrors().count(),
                 Vec::from_iter(core.state().nodes().map(|(node, card)| (*node, card.emptied))),
             )
         };
-        let (level, count, mut nodes) = self.agent.store.look(look).await?;
-        if level < RETENTION {
-            return Err(
-                cannot_replicate("a member runs an older version").hint("upgrade all nodes first")
-            );
-        } else if count >= MIRRORS_MAX && holders.is_empty() {
+        let (count, mut nodes) = self.agent.store.look(look).await?;
+        if count >= MIRRORS_MAX && holders.is_empty() {
             return Err(cannot_replicate(format!(
                 "a cluster has at most {MIRRORS_MAX} replicated volumes"
             ))
@@ -500,7 +494,7 @@ impl VolumeManager {
             ))
         })?;
         match node {
-            Some(node) if self.holder_named(node).await? != primary => {
+            Some(node) if self.node_named(node).await? != primary => {
                 Err(refused("only its primary can replace the volume's data", "leave out --node"))
             }
             _ => Ok(primary),

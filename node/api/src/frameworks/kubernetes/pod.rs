@@ -1,7 +1,6 @@
 //! Translates a pod's spec into a job. The first container is the main task.
 
 mod affinity;
-pub mod released;
 
 use gossip_core::object::Kind;
 use gossip_core::pod::affinity::{HOSTNAME, Relation};

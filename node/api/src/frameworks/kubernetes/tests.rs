@@ -1,7 +1,6 @@
 //! Manifests, from their text to their jobs.
 
-use super::pod::released;
-use gossip_core::container::{Pull, ReplicaField};
+use gossip_core::container::Pull;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobKind, OnLoss};
 use rand::{RngExt as _, SeedableRng as _};
@@ -68,7 +67,6 @@ fn a_deployment_becomes_a_service_once_its_config_map_exists() {
         job(&web(), &[]).expect("valid").spec,
         "the job has no value of the ConfigMap"
     );
-    let spec = released::convert(&spec, &[&settings]).expect("released agents ran it");
     let (group, main) = (&spec.groups[0], &spec.groups[0].tasks[0]);
     assert_eq!(
         (spec.reference().as_str(), spec.kind, group.count),
@@ -79,9 +77,9 @@ fn a_deployment_becomes_a_service_once_its_config_map_exists() {
         (250, 64 << 20, Some(1000))
     );
     let container = main.run.container().expect("a container");
-    assert_eq!(container.argv, ["hi", "$(GREETING)", "$(UNSET)"]);
-    assert_eq!(container.replica_env["IP"], ReplicaField::Address);
-    assert_eq!((group.init_tasks().count(), group.sidecars("web").count()), (1, 0));
+    assert_eq!(container.argv, ["$(GREETING)", "$$(GREETING)", "$(UNSET)"]);
+    let containers = group.tasks.iter().filter_map(|task| task.run.container());
+    assert_eq!(Vec::from_iter(containers.map(|container| container.runs_first)), [false, true]);
     assert_eq!(group.constraints[0].to_string(), "node.labels.zone==attic");
 }
 

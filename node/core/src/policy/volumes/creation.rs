@@ -1,6 +1,5 @@
 //! Lets one task at a time create a volume, so that jobs which share it are placed together.
 
-use gossip_core::fact::OBJECTS;
 use gossip_core::id::JobId;
 use gossip_core::slot::{Generation, GroupName, SlotId};
 use gossip_core::spec::JobSpec;
@@ -43,8 +42,7 @@ pub(crate) fn call_width(
         (!volume.is_cache() && !has_copy).then_some(volume)
     };
     let new: Vec<_> = group.volumes().filter_map(if_new).collect();
-    // Older nodes state no copies, so the wait would never end.
-    if new.is_empty() || state.level() < OBJECTS {
+    if new.is_empty() {
         return usize::MAX;
     }
     let is_being_placed = |job: &JobId| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_core::fact::{NodeCard, OBJECTS};
+use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::resource_set::volume_names;
 use gossip_core::resources::Resources;
@@ -82,9 +82,6 @@ pub(crate) fn obstacle(
     to: &NodeId,
 ) -> Option<String> {
     let (cluster, name) = (view.cluster, view.cluster.node_name(to));
-    if cluster.state().node(to).is_none_or(|card| card.level < OBJECTS) {
-        return Some(format!("{name} runs an older version; upgrade it first"));
-    }
     let mut own = cluster.card().volumes.values();
     if let Some(copy) = own.find(|copy| ids.contains(&copy.id) && copy.missing.is_some()) {
         return Some(format!("the data of {} is missing", copy.name));

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_core::fact::{Claim, ClaimState, Emptied, RETENTION};
+use gossip_core::fact::{Claim, ClaimState, Emptied};
 use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 use gossip_core::resources::Resources;
@@ -188,8 +188,7 @@ pub(crate) fn is_to_leave(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bo
     emptied.is_some_and(|it| it.leaves_files || !has_files())
 }
 
-/// Whether a replica on a draining node serves until its replacement is ready. An older member would
-/// not place that replacement.
+/// Whether a replica on a draining node serves until its replacement is ready.
 pub(crate) fn is_replaced_first(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bool {
     is_to_leave(cluster, node, claim)
         && service_of(cluster, &claim.slot).is_some_and(|(spec, group)| {
@@ -198,7 +197,6 @@ pub(crate) fn is_replaced_first(cluster: &Cluster, node: &NodeId, claim: &Claim)
                 && !spec.is_declared_once()
                 && replacement::may_overlap(cluster, spec, claim)
         })
-        && cluster.state().level() >= RETENTION
 }
 
 /// The replicas of a slot on reachable nodes.

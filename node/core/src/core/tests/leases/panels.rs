@@ -98,17 +98,6 @@ fn a_removal_alone_changes_nothing_until_most_are_removed() {
 }
 
 #[test]
-fn nobody_closes_a_panel_while_a_member_could_not_follow() {
-    let mut cluster = running(4);
-    let (_, first) = panel(&cluster, 0);
-    cluster.cores[first[1]].cluster.card_mut().level = 0;
-    cluster.mail.push_back((first[1], Input::Listening(vec!["elsewhere".to_owned()])));
-    remove(&mut cluster, first[0], first[2]);
-    run(&mut cluster, 30_000);
-    assert_eq!((panel(&cluster, first[0]).0, cluster.places().len()), (0, 3));
-}
-
-#[test]
 fn the_runs_of_a_schedule_have_its_witnesses_as_they_are_by_then() {
     let mut cluster = Cluster::new(&[1000; 3]);
     let spec = JobSpec { on_loss: OnLoss::NeverTwice, ..crate::core::tests::cron::each_ten() };

@@ -133,13 +133,11 @@ fn an_array_that_lacks_a_named_resource_waits_in_peace() {
 }
 
 #[test]
-fn one_call_names_a_whole_array_unless_a_member_could_not_read_it() {
-    for (level, slots) in [(gossip_core::fact::WIDE_CALLS, 5000), (1, 4096)] {
-        let mut cluster = Cluster::new(&[1, 100]);
-        let mut card = cluster.cores[1].cluster.card().clone();
-        (card.level, card.capacity) = (level, card.capacity.times(9000));
-        cluster.mail.push_back((0, Input::Updates(vec![(cluster.logs[1], Update::Card(card))])));
-        cluster.ask(0, Ask::Submit { job: job(), spec: array("long", 5000) });
-        assert_eq!((calls(&cluster)[0], cluster.tasks.len()), (slots, 1));
-    }
+fn one_call_names_a_whole_array() {
+    let mut cluster = Cluster::new(&[1, 100]);
+    let mut card = cluster.cores[1].cluster.card().clone();
+    card.capacity = card.capacity.times(9000);
+    cluster.mail.push_back((0, Input::Updates(vec![(cluster.logs[1], Update::Card(card))])));
+    cluster.ask(0, Ask::Submit { job: job(), spec: array("long", 5000) });
+    assert_eq!((calls(&cluster)[0], cluster.tasks.len()), (5000, 1));
 }
