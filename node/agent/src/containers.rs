@@ -16,8 +16,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use gossip_core::id::JobId;
-use gossip_core::spec::JobSpec;
-use starling_api::frameworks::docker::Record;
 use starling_api::types::Complaint;
 use tokio::sync::OwnedMutexGuard;
 
@@ -25,7 +23,6 @@ pub use self::console::Console;
 pub use self::container::{Container, Last};
 pub use self::files::Files;
 pub(crate) use self::find::with_job;
-pub use self::names::JobNames;
 pub(crate) use self::reaper::run as reap;
 pub use self::remove::RemoveOptions;
 pub use self::stop::StopOptions;
@@ -63,9 +60,6 @@ struct Hub {
     /// Held while a name or a port is checked and taken.
     names: tokio::sync::Mutex<()>,
 }
-
-/// Makes the job of a container in a namespace, with warnings about its configuration.
-pub type Translate = fn(&Record, &str, &JobNames) -> Result<(JobSpec, Vec<String>), ServiceError>;
 
 /// A container that no other request to this agent changes until this is dropped.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 pub(crate) mod validation;
 
 use gossip_core::id::JobId;
+use starling_api::frameworks::docker::translate::TranslateError;
 use starling_api::types::Complaint;
 use starling_core::effect::{Fate, Reply};
 
@@ -81,6 +82,12 @@ impl ServiceError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the agent is shutting down")]
 pub struct Gone;
+
+impl From<TranslateError> for ServiceError {
+    fn from(error: TranslateError) -> Self {
+        Self::invalid(error.complaint())
+    }
+}
 
 impl From<Gone> for ServiceError {
     fn from(gone: Gone) -> Self {

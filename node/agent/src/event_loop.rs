@@ -471,7 +471,6 @@ pub struct Frontend {
     /// Starts serving both listeners, and returns at once.
     pub start: fn(&Service, tokio::net::UnixListener, quinn::Endpoint),
     pub bind_tcp: fn(&Options) -> Result<TcpListeners, Complaint>,
-    pub container_job: crate::containers::Translate,
     /// Starts serving the executor API, and returns at once.
     pub serve_executors: fn(&Service, tokio::net::TcpListener),
     /// Starts serving the Kubernetes API to pods, with this PEM certificate and key.

@@ -43,7 +43,7 @@ use self::inventory::{Member, ProjectName};
 use self::parser::Parser;
 use crate::access::Principal;
 use crate::agent::Agent;
-use crate::containers::{Containers, Translate};
+use crate::containers::Containers;
 use crate::error::validation::{bad, check};
 use crate::error::{ErrorKind, ServiceError};
 use crate::host::launch::request::check_flags;
@@ -254,9 +254,8 @@ impl Projects {
         principal: &Principal,
         ack: Ack,
         request: ApplyRequest,
-        translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
-        let mut report = Box::pin(self.write_all(principal, ack, request, translate)).await?;
+        let mut report = Box::pin(self.write_all(principal, ack, request)).await?;
         let jobs = Vec::from_iter(report.items.iter().filter_map(|item| item.job));
         let names = move |core: &Core, _| {
             jobs.iter().filter_map(|job| Some(core.state().spec_of(job)?.1.reference())).collect()
@@ -272,7 +271,6 @@ impl Projects {
         principal: &Principal,
         ack: Ack,
         mut request: ApplyRequest,
-        translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
         check_limits(&request)?;
         if let Some(objects) = self.manifests(&mut request).await? {
@@ -281,7 +279,7 @@ impl Projects {
         }
         let mut report = ApplyReport::default();
         if let Some(compose) = ComposeText::take(self, principal, &mut request).await? {
-            report = compose.apply(self, principal, ack, translate).await?;
+            report = compose.apply(self, principal, ack).await?;
             if request.specs.is_empty() && request.jobs.is_empty() {
                 return Ok(report);
             }

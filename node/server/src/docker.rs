@@ -19,7 +19,6 @@ mod networks;
 mod objects;
 mod services;
 mod system;
-mod translate;
 mod usage;
 mod volumes;
 
@@ -41,11 +40,11 @@ use starling_agent::peer::http::{Path, Query, serve_with, status_of};
 use starling_agent::peer::write_timeout::Impatience;
 use starling_agent::service::{ByteStream, Principal, Service};
 use starling_api::access::Role;
+use starling_api::frameworks::docker::translate::{NOT_IMPLEMENTED, TranslateError};
 use starling_api::frameworks::docker::{id_of, text, words};
 use starling_api::frameworks::json::{Bad, entries, items};
 use tokio::net::UnixListener;
 
-pub(crate) use self::create::job as container_job;
 use self::files::{archive, commit};
 use self::filters::Filters;
 use self::networks::attachments;
@@ -148,15 +147,9 @@ impl From<ServiceError> for Refusal {
     }
 }
 
-/// The code of an error that Docker's clients get as status 501.
-const NOT_IMPLEMENTED: &str = "not_implemented";
-
-/// For the errors of a translation, which the agent passes back.
-impl From<Refusal> for ServiceError {
-    fn from(Refusal(status, message): Refusal) -> Self {
-        let code =
-            if status == StatusCode::NOT_IMPLEMENTED { NOT_IMPLEMENTED } else { "container" };
-        Self::invalid(starling_api::types::Complaint::new(code, message))
+impl From<TranslateError> for Refusal {
+    fn from(error: TranslateError) -> Self {
+        ServiceError::from(error).into()
     }
 }
 

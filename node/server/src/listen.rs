@@ -25,7 +25,6 @@ pub const FRONTEND: Frontend = Frontend {
     bind_operators: quic::bind,
     start,
     bind_tcp: tcp::bind,
-    container_job: crate::docker::container_job,
     serve_executors: crate::mesos::executor::serve,
     serve_pods: tcp::serve_pods,
     serve_docker: |service, socket, principal| {

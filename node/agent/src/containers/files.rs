@@ -8,7 +8,7 @@ use gossip_core::id::{JobId, NodeId};
 use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec, UpdateSpec};
 use starling_api::frameworks::health_check::HealthCheck;
 
-use super::{Container, Containers, Locked, Translate};
+use super::{Container, Containers, Locked};
 use crate::access::Principal;
 use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::store::Commit;
@@ -29,14 +29,13 @@ impl Containers {
         &self,
         principal: &Principal,
         container: &Container,
-        translate: Translate,
     ) -> Result<Files, ServiceError> {
         let locked = self.lock_container(principal, container).await?;
         let Some(record) = locked.record.as_ref().filter(|_| !locked.is_active()) else {
             return Ok(Files { task: locked.running_task()?, held: None });
         };
         let (mut spec, home) =
-            match (self.next_spec(principal, &locked, record, translate).await, &locked.last) {
+            match (self.next_spec(principal, &locked, record).await, &locked.last) {
                 // Access to the files needs the right to start the container.
                 (Err(error), _) if error.kind() == ErrorKind::Forbidden => return Err(error),
                 // Any other spec might select another layer, which would replace this one.

@@ -6,23 +6,16 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::JobSpec;
 use serde_json::{Value, json};
 use starling_api::Ack;
+use starling_api::frameworks::docker::job::{JobNames, translate};
 use starling_api::frameworks::docker::{Attachment, Record, text};
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::json::{entries, items};
 
-use super::{Container, Containers, Locked, Translate, conflict, error, find, not_found};
+use super::{Container, Containers, Locked, conflict, error, find, not_found};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
+use crate::host::launch::request::check_flags;
 use crate::store::{Commit, Reader};
-
-/// What the job of a container must know of other jobs.
-#[derive(Debug, Default)]
-pub struct JobNames {
-    /// The name of its own job.
-    pub own: Option<String>,
-    /// That of the job whose network it shares.
-    pub network_owner: Option<String>,
-}
 
 /// The longest name of a job.
 const JOB_NAME_BYTES_MAX: usize = 63;
@@ -33,7 +26,6 @@ impl Containers {
         &self,
         principal: &Principal,
         mut record: Record,
-        translate: Translate,
     ) -> Result<Vec<String>, ServiceError> {
         let (_alone, namespace) = (self.hub.names.lock().await, principal.default_namespace());
         self.check_name(principal, &record.name).await?;
@@ -45,8 +37,7 @@ impl Containers {
                 record
             })
             .await?;
-        let (spec, warnings) =
-            self.plan_container(principal, (&record, namespace), translate).await?;
+        let (spec, warnings) = self.plan_container(principal, (&record, namespace)).await?;
         record.is_local =
             principal.host_user.is_some() && record.node == self.agent.facts.node.to_string();
         record.is_admin_only =
@@ -113,7 +104,6 @@ impl Containers {
         &self,
         principal: &Principal,
         planned: (&Record, &str),
-        translate: Translate,
     ) -> Result<(JobSpec, Vec<String>), ServiceError> {
         let (record, namespace) = planned;
         let network_owner = match text(&record.config["HostConfig"]["NetworkMode"])
@@ -154,6 +144,7 @@ impl Containers {
             record,
             namespace,
             &JobNames { own: Some(self.agent.store.read(own).await?), network_owner },
+            check_flags,
         )?;
         self.agent.check_job(principal, &mut spec).await?;
         Ok((spec, warnings))

@@ -15,7 +15,7 @@ use starling_core::Core;
 use starling_core::view::TaskState;
 use tokio::time::Instant;
 
-use super::{Container, Containers, Locked, StopOptions, Translate, conflict, error};
+use super::{Container, Containers, Locked, StopOptions, conflict, error};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::store::Commit;
@@ -29,7 +29,6 @@ impl Containers {
         &self,
         principal: &Principal,
         container: &Container,
-        translate: Translate,
     ) -> Result<bool, ServiceError> {
         let locked = self.lock_container(principal, container).await?;
         if locked.is_active() {
@@ -49,7 +48,7 @@ impl Containers {
         }
         let console = Arc::clone(&locked.console);
         let _starting = console.starting.subscribe();
-        let submitted = self.submit_start(principal, &locked, translate).await;
+        let submitted = self.submit_start(principal, &locked).await;
         console.started.send_replace(submitted.as_ref().ok().copied());
         if submitted.is_err() && locked.job.is_none() && locked.is_removed_at_exit() {
             self.remove_locked(principal, &locked, true).await?;
@@ -65,7 +64,6 @@ impl Containers {
         container: &Container,
         options: StopOptions,
         on_stop: impl FnOnce(),
-        translate: Translate,
     ) -> Result<(), ServiceError> {
         let console = self.console_of(container);
         let _starting = console.starting.subscribe();
@@ -80,11 +78,11 @@ impl Containers {
         if let Err(error) = self.confirm_ended(container).await {
             let locked = self.lock_container(principal, container).await?;
             if !locked.is_active() {
-                self.submit_start(principal, &locked, translate).await?;
+                self.submit_start(principal, &locked).await?;
             }
             return Err(error);
         }
-        self.start_container(principal, container, translate).await.map(drop)
+        self.start_container(principal, container).await.map(drop)
     }
 
     /// Fails if the container can run only on a node that was removed.
@@ -128,14 +126,13 @@ impl Containers {
         &self,
         principal: &Principal,
         container: &Locked,
-        translate: Translate,
     ) -> Result<JobId, ServiceError> {
         let Some((record, document)) = container.record.as_ref().zip(container.document.as_ref())
         else {
             return self.start_replicas(principal, container).await;
         };
         let (mut spec, mut commit) =
-            (self.next_spec(principal, container, record, translate).await?, Commit::default());
+            (self.next_spec(principal, container, record).await?, Commit::default());
         self.check_node(container, &spec).await?;
         spec.tasks_mut()
             .for_each(|task| task.attached = container.console.started.receiver_count() > 0);
@@ -195,10 +192,8 @@ impl Containers {
         principal: &Principal,
         container: &Container,
         record: &Record,
-        translate: Translate,
     ) -> Result<JobSpec, ServiceError> {
-        let (mut spec, _) =
-            self.plan_container(principal, (record, &container.namespace), translate).await?;
+        let (mut spec, _) = self.plan_container(principal, (record, &container.namespace)).await?;
         let before = container.last.as_ref().map(|last| &last.writer);
         if let Some((before, config)) =
             before.filter(|_| record.is_adapted).zip(record.baseline.clone())
@@ -207,7 +202,6 @@ impl Containers {
                 .plan_container(
                     principal,
                     (&Record { config, ..record.clone() }, &container.namespace),
-                    translate,
                 )
                 .await?;
             spec = rebase(&old, &spec, &before.spec)?;

@@ -6,7 +6,7 @@ use starling_api::frameworks::docker::{Record, Update};
 use starling_api::frameworks::inventory::TaskState;
 use starling_core::view::JobState;
 
-use super::{Container, Containers, Locked, Translate};
+use super::{Container, Containers, Locked};
 use crate::access::{Principal, forbidden};
 use crate::error::ServiceError;
 use crate::store::Commit;
@@ -33,10 +33,9 @@ impl Containers {
         principal: &Principal,
         container: &Locked,
         mut record: Record,
-        translate: Translate,
     ) -> Result<Vec<String>, ServiceError> {
         let (mut spec, warnings) =
-            self.plan_container(principal, (&record, &container.namespace), translate).await?;
+            self.plan_container(principal, (&record, &container.namespace)).await?;
         let (kind, running) =
             (spec.kind, container.task.as_ref().filter(|_| container.is_active()));
         if let Some(((run, old), new)) =

@@ -20,7 +20,7 @@ use super::inventory::{Member, ProjectName};
 use super::{Projects, progress};
 use crate::access::Principal;
 use crate::agent::Agent;
-use crate::containers::{Containers, RemoveOptions, StopOptions, Translate};
+use crate::containers::{Containers, RemoveOptions, StopOptions};
 use crate::error::validation::bad;
 use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::JobManager;
@@ -31,7 +31,6 @@ pub(super) struct Operator<'a> {
     jobs: &'a JobManager,
     containers: &'a Containers,
     pub(super) principal: &'a Principal,
-    translate: Translate,
     timeout: Option<Duration>,
 }
 
@@ -47,7 +46,7 @@ impl Operator<'_> {
     /// Returns the job that runs it.
     pub(super) async fn start(&self, member: &Member) -> Result<Option<JobId>, ServiceError> {
         if let Some(container) = member.docker() {
-            self.containers.start_container(self.principal, container, self.translate).await?;
+            self.containers.start_container(self.principal, container).await?;
             return Ok(self
                 .containers
                 .find_container(self.principal, &container.id)
@@ -260,7 +259,6 @@ impl Projects {
     pub(super) fn operator<'a>(
         &'a self,
         principal: &'a Principal,
-        translate: Translate,
         timeout_s: Option<u32>,
     ) -> Operator<'a> {
         let timeout = timeout_s.map(|seconds| Duration::from_secs(seconds.into()));
@@ -269,7 +267,6 @@ impl Projects {
             jobs: &self.jobs,
             containers: &self.containers,
             principal,
-            translate,
             timeout,
         }
     }
@@ -279,12 +276,9 @@ impl Projects {
         principal: &Principal,
         name: &str,
         request: ActionRequest,
-        translate: Translate,
     ) -> Result<ActionReport, ServiceError> {
-        let (project, operator) = (
-            ProjectName::parse(principal, name)?,
-            self.operator(principal, translate, request.timeout_s),
-        );
+        let (project, operator) =
+            (ProjectName::parse(principal, name)?, self.operator(principal, request.timeout_s));
         crate::peer::majority::confirm(&self.agent, project.volume()).await?;
         let mut members = self.members(principal, &project, None).await?;
         let dependencies = |member: &Member| {

@@ -9,7 +9,6 @@ use starling_core::effect::Ack;
 
 use super::Projects;
 use crate::access::Principal;
-use crate::containers::Translate;
 use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
 use crate::host::launch::request::check_flags;
@@ -114,11 +113,9 @@ impl ComposeText {
         projects: &Projects,
         principal: &Principal,
         ack: Ack,
-        translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
         let (services, names): (Vec<_>, Vec<_>) = self.order().into_iter().unzip();
-        let mut events =
-            projects.project_up(principal, &self.name, ack, self.request, translate).await?;
+        let mut events = projects.project_up(principal, &self.name, ack, self.request).await?;
         let items =
             names.into_iter().map(|name| JobReport { name, ..JobReport::default() }).collect();
         let mut all = ApplyReport { items, warnings: self.warnings, verdict: None };

@@ -26,7 +26,6 @@ use super::inventory::{Member, ProjectName};
 use super::transfer::{Transfer, failed};
 use super::{Projects, storage::mounts_part};
 use crate::access::Principal;
-use crate::containers::Translate;
 use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
 use crate::host::grants::resolve;
@@ -389,11 +388,7 @@ impl Conversion {
     }
 
     /// Repeats the `up` once its volume is available, unless another command has taken over.
-    pub(super) async fn resume(
-        &self,
-        projects: &Projects,
-        translate: Translate,
-    ) -> Result<(), ServiceError> {
+    pub(super) async fn resume(&self, projects: &Projects) -> Result<(), ServiceError> {
         loop {
             tokio::time::sleep(RESUME_EVERY).await;
             let is_available = projects.tree(&self.principal, &self.project).await.is_ok();
@@ -404,7 +399,7 @@ impl Conversion {
                 break;
             }
         }
-        let mut events = projects.roll_out(self.clone(), Default::default(), Vec::new(), translate);
+        let mut events = projects.roll_out(self.clone(), Default::default(), Vec::new());
         while let Some(event) = events.recv().await {
             if let UpEvent::Failed { error, .. } = event {
                 let (project, error) = (&self.project.name, error.one_line());
@@ -446,14 +441,14 @@ impl Conversion {
 }
 
 /// Repeats each `up` that a crash has interrupted.
-pub(crate) async fn resume(projects: Projects, translate: Translate) -> Result<(), ServiceError> {
+pub(crate) async fn resume(projects: Projects) -> Result<(), ServiceError> {
     let directory = projects.agent.facts.data.join(UNFINISHED);
     for path in Vec::from_iter(
         directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
     ) {
         match fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok())
         {
-            Some(conversion) => conversion.resume(&projects, translate).await?,
+            Some(conversion) => conversion.resume(&projects).await?,
             None => _ = fs::remove_file(path),
         }
     }

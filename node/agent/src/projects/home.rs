@@ -10,15 +10,16 @@ use starling_api::access::Role;
 use starling_api::file::checkout::Origin;
 use starling_api::file::compose::{seed_volume, unseed_steps};
 use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home, Hostnames, ProjectRecord};
+use starling_api::frameworks::docker::job::{JobNames, translate};
 use starling_api::frameworks::docker::{Record, text};
 use starling_api::types::Complaint;
 
 use super::Projects;
 use super::inventory::{Member, ProjectName};
 use crate::access::Principal;
-use crate::containers::{JobNames, Translate};
 use crate::error::ServiceError;
 use crate::host::grants::{Grants, paths};
+use crate::host::launch::request::check_flags;
 use crate::jobs::grants::denial;
 
 impl Projects {
@@ -131,7 +132,6 @@ impl Projects {
         &self,
         principal: &Principal,
         record: &mut Record,
-        translate: Translate,
     ) -> Result<(), ServiceError> {
         let (labels, me) = (record.labels(), self.agent.facts.node);
         let Ok(project) = ProjectName::parse(principal, text(&labels[PROJECT_LABEL])) else {
@@ -177,6 +177,7 @@ impl Projects {
             record,
             &project.namespace,
             &JobNames { own: None, network_owner: Some("owner".to_owned()) },
+            check_flags,
         )?;
         // Its image may have volumes.
         let mut assumed = spec.clone();

@@ -29,7 +29,6 @@ use super::inventory::{Member, ProjectName};
 use super::replace::{Replacement, port_taken};
 use super::{Projects, preflight, progress};
 use crate::access::Principal;
-use crate::containers::Translate;
 use crate::error::ServiceError;
 use crate::error::validation::{bad, check};
 use crate::host::dockerd::Start;
@@ -69,7 +68,6 @@ impl Projects {
         name: &str,
         ack: Ack,
         mut request: UpRequest,
-        translate: Translate,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
@@ -93,7 +91,7 @@ impl Projects {
         self.record_home(principal, &project, (home, origin), &data_paths).await?;
         self.record_hostnames(principal, &project, hostnames).await?;
         conversion.begin(self).await?;
-        Ok(self.roll_out(conversion, ack, warnings, translate))
+        Ok(self.roll_out(conversion, ack, warnings))
     }
 
     /// Refuses a second writer, and warns of services that would start without their data.
@@ -136,7 +134,6 @@ impl Projects {
         conversion: Conversion,
         ack: Ack,
         warnings: Vec<String>,
-        translate: Translate,
     ) -> mpsc::Receiver<UpEvent> {
         let UpRequest { wait_timeout_s, stop_timeout_s, .. } = conversion.request;
         let limit = wait_timeout_s
@@ -148,7 +145,7 @@ impl Projects {
             let mut rollout = Rollout {
                 projects: &projects,
                 project: conversion.project.clone(),
-                operator: projects.operator(&conversion.principal, translate, stop_timeout_s),
+                operator: projects.operator(&conversion.principal, stop_timeout_s),
                 ack,
                 deadline: Instant::now(),
                 events,
@@ -180,7 +177,7 @@ impl Projects {
             rollout.tell(end).await;
             drop(rollout);
             if is_partitioned {
-                let _agent_stops = Box::pin(conversion.resume(&projects, translate)).await;
+                let _agent_stops = Box::pin(conversion.resume(&projects)).await;
             }
         };
         self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(run));

@@ -1,4 +1,7 @@
-//! The documents that the Docker Engine API stores.
+//! The documents that the Docker Engine API stores, and their translation into jobs.
+
+pub mod job;
+pub mod translate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,6 +171,11 @@ pub fn words(value: &Value) -> Vec<String> {
         .chain(items(value).filter_map(Value::as_str))
         .map(str::to_owned)
         .collect()
+}
+
+/// An object whose values are strings.
+pub fn texts(object: &Value) -> BTreeMap<String, String> {
+    entries(object).map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
 }
 
 /// A 64-digit id that is derived from a text.

@@ -1,20 +1,17 @@
-//! Creates and renames containers, and makes the job that a start submits.
+//! Creates, updates and renames containers.
 
 pub(super) mod inherit;
 pub(super) mod refusals;
 pub(super) mod tools;
 
 use axum::http::StatusCode;
-use gossip_core::container::{Pull, check_dns_name};
-use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use serde_json::{Value, json};
-use starling_agent::containers::{Container, JobNames};
-use starling_agent::error::ServiceError;
+use starling_agent::containers::Container;
 use starling_agent::host::clock::wall_now;
 use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::docker::translate::is_unset;
 use starling_api::query::Named;
 
-use super::translate::{Translation, is_unset};
 use super::{Call, Refusal, Reply, created, entries, id_of, networks, no_content, ok, text};
 
 pub(super) async fn create(call: &Call) -> Reply {
@@ -85,8 +82,8 @@ async fn create_container(call: &Call) -> Reply {
     };
     tools::provide_socket(call, &mut record);
     super::volumes::inherit_options(call, &mut record).await?;
-    call.service.place_container(&call.principal, &mut record, job).await?;
-    let warnings = call.service.create_container(&call.principal, record, job).await?;
+    call.service.place_container(&call.principal, &mut record).await?;
+    let warnings = call.service.create_container(&call.principal, record).await?;
     created(json!({ "Id": id, "Warnings": warnings }))
 }
 
@@ -101,59 +98,6 @@ fn use_current_fields(config: &mut Value) {
             config["HostConfig"][new] = value;
         }
     }
-}
-
-/// The job of a container, and the warnings about its configuration.
-pub(crate) fn job(
-    record: &Record,
-    namespace: &str,
-    names: &JobNames,
-) -> Result<(JobSpec, Vec<String>), ServiceError> {
-    let mut config = record.config.clone();
-    record.inherited.apply(&mut config);
-    let platform = config.as_object_mut().and_then(|it| it.remove("Platform"));
-    if let Some(owner) = text(&config["HostConfig"]["NetworkMode"]).strip_prefix("container:") {
-        let name =
-            names.network_owner.as_ref().ok_or_else(|| Refusal::missing("container", owner))?;
-        config["HostConfig"]["NetworkMode"] = format!("container:{name}").into();
-    }
-    let mut it = Translation::new(&config);
-    it.inherited.clone_from(&record.inherited);
-    it.set("name", names.own.clone().unwrap_or_else(|| format!("{:.12}", record.id)).into());
-    it.set("namespace", namespace.into());
-    it.set("platform", platform.unwrap_or_default());
-    // Docker publishes a container whatever its health, and never runs it a second time elsewhere.
-    it.set("publish_not_ready", true.into());
-    [&record.name[..], &record.id[..12]]
-        .into_iter()
-        .filter(|it| check_dns_name(it).is_ok())
-        .for_each(|name| it.push("network_alias", name.to_owned()));
-    let mut spec = it.finish(Some(&record.node))?;
-    spec.labels.insert(CONTAINER_LABEL.to_owned(), record.id.clone());
-    for group in spec.groups.iter_mut().filter(|_| record.prefers_node) {
-        group.prefers = record.node.parse().ok();
-    }
-    // Docker Compose has a container for each replica.
-    spec.heals = spec
-        .labels
-        .get(starling_api::file::project::NUMBER_LABEL)
-        .is_some_and(|number| number != "1");
-    if spec.kind == gossip_core::spec::JobKind::Batch {
-        let has_policy = spec.tasks_mut().any(|it| it.restart.is_some());
-        spec.on_loss = gossip_core::spec::OnLoss::Wait;
-        spec.reruns = (!has_policy).then_some(0);
-    }
-    for task in spec.tasks_mut() {
-        if let gossip_core::spec::Program::Container(it) = &mut task.run
-            && it.network == gossip_core::container::NetworkSpec::Bridge
-        {
-            it.hostname.get_or_insert_with(|| record.id[..12].to_owned());
-        }
-        if let Some(image) = task.run.image_mut().filter(|_| !record.image_id.is_empty()) {
-            image.pull = Pull::Never;
-        }
-    }
-    Ok((spec, it.warnings))
 }
 
 /// Changes limits and the restart policy.
@@ -178,7 +122,7 @@ pub(super) async fn update(call: &Call, it: &Container) -> Reply {
         }
         record.config["HostConfig"][name] = value.clone();
     }
-    let warnings = call.service.reconfigure_container(&call.principal, it, record, job).await?;
+    let warnings = call.service.reconfigure_container(&call.principal, it, record).await?;
     call.engine.events.container("update", it);
     ok(json!({ "Warnings": warnings }))
 }

@@ -8,6 +8,7 @@ use axum::response::IntoResponse as _;
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
 use starling_agent::containers::Container;
+use starling_api::frameworks::docker::translate::capitalize;
 use starling_api::session::{self, Frame, Opening, Size};
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
 use tokio::sync::{mpsc, watch};
@@ -55,7 +56,7 @@ impl Execs {
 
 pub(super) fn create(call: &Call, it: &Container) -> Reply {
     let (mut config, task) = (call.json()?, it.running_task()?);
-    super::translate::capitalize(&mut config);
+    capitalize(&mut config);
     if words(&config["Cmd"]).is_empty() {
         return Err(Refusal::bad("No exec command specified"));
     }

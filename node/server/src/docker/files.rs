@@ -7,7 +7,7 @@ use starling_agent::containers::{Container, Files};
 use starling_api::session::Opening;
 use tokio::io::DuplexStream;
 
-use super::{Call, Refusal, create};
+use super::{Call, Refusal};
 use crate::streams;
 
 /// A start of the container waits until this is dropped.
@@ -18,7 +18,7 @@ pub(super) struct Access {
 
 impl Access {
     pub(super) async fn to(call: &Call, it: &Container) -> Result<Self, Refusal> {
-        let files = call.service.open_container_files(&call.principal, it, create::job).await?;
+        let files = call.service.open_container_files(&call.principal, it).await?;
         Ok(Self { call: call.clone(), files })
     }
 

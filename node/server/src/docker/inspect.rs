@@ -6,23 +6,24 @@ use gossip_core::volume::mount_name;
 use serde_json::{Map, Value, json};
 use starling_agent::containers::Container;
 use starling_agent::host::clock::wall_now;
+use starling_agent::host::launch::request::check_flags;
 use starling_agent::host::launch::storage::anonymous_volume;
+use starling_api::frameworks::docker::job::translate;
+use starling_api::frameworks::docker::translate::is_unset;
 use starling_api::frameworks::inventory::EndCause;
 use starling_api::query::Named;
 use starling_api::times::{age, timestamp};
 
-use super::translate::is_unset;
-use super::{Call, Reply, create, entries, items, networks, ok, text, words};
+use super::{Call, Reply, entries, items, networks, ok, text, words};
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// The job that it runs as, or would.
 pub(super) fn spec(it: &Container) -> Option<JobSpec> {
-    let planned = it
-        .record
-        .as_ref()
-        .filter(|_| !it.is_active() || it.attachment.is_some())
-        .and_then(|record| create::job(record, &it.namespace, &Default::default()).ok());
+    let planned =
+        it.record.as_ref().filter(|_| !it.is_active() || it.attachment.is_some()).and_then(
+            |record| translate(record, &it.namespace, &Default::default(), check_flags).ok(),
+        );
     planned.map(|it| it.0).or_else(|| it.spec().cloned())
 }
 

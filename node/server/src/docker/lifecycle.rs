@@ -9,7 +9,7 @@ use serde_json::json;
 use starling_agent::containers::{Container, RemoveOptions, StopOptions};
 use starling_api::frameworks::inventory::TaskState;
 
-use super::{Call, Refusal, Reply, create, json_lines, no_content, ok, text};
+use super::{Call, Refusal, Reply, json_lines, no_content, ok, text};
 use crate::streams::{produced, send_line};
 
 /// How long the end of a wait is held back for the clients that are attached.
@@ -35,7 +35,7 @@ fn stop_options(call: &Call) -> Result<StopOptions, Refusal> {
 }
 
 pub(super) async fn start(call: &Call, it: &Container) -> Reply {
-    modified(call.service.start_container(&call.principal, it, create::job).await?)
+    modified(call.service.start_container(&call.principal, it).await?)
 }
 
 pub(super) async fn stop(call: &Call, it: &Container) -> Reply {
@@ -48,9 +48,7 @@ pub(super) async fn stop(call: &Call, it: &Container) -> Reply {
 
 pub(super) async fn restart(call: &Call, it: &Container) -> Reply {
     let stopped = || call.engine.events.container("stop", it);
-    call.service
-        .restart_container(&call.principal, it, stop_options(call)?, stopped, create::job)
-        .await?;
+    call.service.restart_container(&call.principal, it, stop_options(call)?, stopped).await?;
     call.engine.events.container("restart", it);
     no_content()
 }

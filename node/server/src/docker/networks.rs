@@ -11,10 +11,10 @@ use gossip_core::spec::PROJECT_LABEL;
 use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::file::project::NETWORK_LABEL;
+use starling_api::frameworks::docker::translate::{network_name, set_fields};
 use starling_api::frameworks::docker::user_labels;
 use starling_api::network::CreateNetwork;
 
-use super::translate::{network_name, set_fields};
 use super::{Call, Refusal, Reply, created, entries, id_of, inspect, items, no_content, ok, text};
 
 const BUILT_IN: [&str; 3] = ["bridge", "host", "none"];

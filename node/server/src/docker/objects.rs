@@ -4,10 +4,10 @@ use gossip_core::object::Kind;
 use serde_json::{Value, json};
 use starling_agent::usage::Ignoring;
 use starling_api::Ack;
+use starling_api::frameworks::docker::translate::is_unset;
 use starling_api::objects::{Base64, CreateObject};
 use starling_api::times::timestamp;
 
-use super::translate::is_unset;
 use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
 
 /// The cluster's objects have no labels, so these are documents of their own.

@@ -1,21 +1,19 @@
 //! The volumes of the caller's namespace.
 
-use std::collections::BTreeMap;
-
 use axum::http::StatusCode;
 use gossip_core::spec::PROJECT_LABEL;
 use gossip_core::volume::mount_name;
 use serde_json::{Value, json};
 use starling_api::access::Role;
 use starling_api::file::volume_options::{self, LABELS_KIND as OPTIONS};
-use starling_api::frameworks::docker::Record;
+use starling_api::frameworks::docker::translate::is_unset;
+use starling_api::frameworks::docker::{Record, texts};
 use starling_api::times::timestamp;
 use starling_api::volumes::replication::ReplicationRequest;
 use starling_api::volumes::{CreateVolume, PruneVolumesQuery, RemoveVolumeQuery, VolumesQuery};
 
 use super::objects::Labels;
-use super::translate::is_unset;
-use super::{Call, Refusal, Reply, created, entries, id_of, no_content, ok, text};
+use super::{Call, Refusal, Reply, created, id_of, no_content, ok, text};
 
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
@@ -103,10 +101,6 @@ pub(super) async fn inherit_options(call: &Call, record: &mut Record) -> Result<
         });
     }
     Ok(())
-}
-
-pub(super) fn texts(object: &Value) -> BTreeMap<String, String> {
-    entries(object).map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
 }
 
 async fn provide(call: &Call, name: &str, body: &Value) -> Result<(), Refusal> {

@@ -119,7 +119,7 @@ async fn apply(
     let report = if query.check {
         service.check_apply(&principal, request).await?
     } else {
-        service.apply(&principal, ack, request, crate::docker::container_job).await?
+        service.apply(&principal, ack, request).await?
     };
     Ok(Json(report).into_response())
 }

@@ -21,7 +21,6 @@ use starling_api::volumes::VolumeReport;
 use super::route::Route;
 use super::{NDJSON, TAR, images, streamed, strict_body};
 use crate::body::Limit;
-use crate::docker::container_job;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -70,8 +69,7 @@ async fn project_up(
     Query(AckQuery { ack }): Query<AckQuery>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let mut events =
-        service.project_up(&principal, &project, ack, strict_body(body)?, container_job).await?;
+    let mut events = service.project_up(&principal, &project, ack, strict_body(body)?).await?;
     let lines = futures::stream::poll_fn(move |context| events.poll_recv(context));
     Ok(streamed(NDJSON, lines.map(|event| Ok(format!("{}\n", json!(event)).into())).boxed()))
 }
@@ -82,7 +80,7 @@ async fn project_action(
     Path(project): Path<String>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Json<ActionReport>, ServiceError> {
-    service.project_action(&principal, &project, strict_body(body)?, container_job).await.map(Json)
+    service.project_action(&principal, &project, strict_body(body)?).await.map(Json)
 }
 
 async fn impact(

@@ -9,7 +9,7 @@ use starling_api::access::Role;
 use starling_api::frameworks::docker::{Attachment, Record};
 
 use crate::access::Principal;
-use crate::containers::{Console, Container, Files, Locked, RemoveOptions, StopOptions, Translate};
+use crate::containers::{Console, Container, Files, Locked, RemoveOptions, StopOptions};
 use crate::error::ServiceError;
 use crate::service::Service;
 
@@ -19,10 +19,9 @@ impl Service {
         principal: &Principal,
         container: &Locked,
         record: Record,
-        translate: Translate,
     ) -> Result<Vec<String>, ServiceError> {
         principal.authorize(Role::Deployer, "update_container")?;
-        self.parts.containers.reconfigure_container(principal, container, record, translate).await
+        self.parts.containers.reconfigure_container(principal, container, record).await
     }
 
     pub fn console_of(&self, container: &Container) -> Arc<Console> {
@@ -42,10 +41,9 @@ impl Service {
         &self,
         principal: &Principal,
         container: &Container,
-        translate: Translate,
     ) -> Result<Files, ServiceError> {
         principal.authorize(Role::Deployer, "open_container_files")?;
-        self.parts.containers.open_container_files(principal, container, translate).await
+        self.parts.containers.open_container_files(principal, container).await
     }
 
     pub async fn list_containers(
@@ -100,10 +98,9 @@ impl Service {
         &self,
         principal: &Principal,
         record: Record,
-        translate: Translate,
     ) -> Result<Vec<String>, ServiceError> {
         principal.authorize(Role::Deployer, "create_container")?;
-        self.parts.containers.create_container(principal, record, translate).await
+        self.parts.containers.create_container(principal, record).await
     }
 
     pub async fn update_container(
@@ -121,10 +118,9 @@ impl Service {
         &self,
         principal: &Principal,
         planned: (&Record, &str),
-        translate: Translate,
     ) -> Result<(JobSpec, Vec<String>), ServiceError> {
         principal.authorize(Role::Viewer, "plan_container")?;
-        self.parts.containers.plan_container(principal, planned, translate).await
+        self.parts.containers.plan_container(principal, planned).await
     }
 
     pub async fn remove_container(
@@ -141,10 +137,9 @@ impl Service {
         &self,
         principal: &Principal,
         container: &Container,
-        translate: Translate,
     ) -> Result<bool, ServiceError> {
         principal.authorize(Role::Deployer, "start_container")?;
-        self.parts.containers.start_container(principal, container, translate).await
+        self.parts.containers.start_container(principal, container).await
     }
 
     pub async fn restart_container(
@@ -153,13 +148,9 @@ impl Service {
         container: &Container,
         options: StopOptions,
         on_stop: impl FnOnce(),
-        translate: Translate,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "restart_container")?;
-        self.parts
-            .containers
-            .restart_container(principal, container, options, on_stop, translate)
-            .await
+        self.parts.containers.restart_container(principal, container, options, on_stop).await
     }
 
     pub async fn stop_container(

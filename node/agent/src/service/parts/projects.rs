@@ -15,7 +15,6 @@ use tokio::sync::mpsc;
 
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
-use crate::containers::Translate;
 use crate::error::ServiceError;
 use crate::service::Service;
 use crate::volumes::subtrees::Operation;
@@ -44,10 +43,9 @@ impl Service {
         principal: &Principal,
         ack: Ack,
         request: ApplyRequest,
-        translate: Translate,
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Deployer, "apply")?;
-        self.parts.projects.apply(principal, ack, request, translate).await
+        self.parts.projects.apply(principal, ack, request).await
     }
 
     pub async fn list_projects(&self, principal: &Principal) -> Result<ProjectList, ServiceError> {
@@ -64,9 +62,8 @@ impl Service {
         principal.redact(self.parts.projects.inspect_project(principal, name).await)
     }
 
-    pub(crate) fn resume_conversions(&self, translate: Translate) {
-        let resumed =
-            Box::pin(crate::projects::conversion::resume(self.parts.projects.clone(), translate));
+    pub(crate) fn resume_conversions(&self) {
+        let resumed = Box::pin(crate::projects::conversion::resume(self.parts.projects.clone()));
         self.parts
             .agent
             .tasks
@@ -139,10 +136,9 @@ impl Service {
         name: &str,
         ack: Ack,
         request: UpRequest,
-        translate: Translate,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         principal.authorize(Role::Deployer, "project_up")?;
-        self.parts.projects.project_up(principal, name, ack, request, translate).await
+        self.parts.projects.project_up(principal, name, ack, request).await
     }
 
     pub async fn project_action(
@@ -150,10 +146,9 @@ impl Service {
         principal: &Principal,
         name: &str,
         request: ActionRequest,
-        translate: Translate,
     ) -> Result<ActionReport, ServiceError> {
         principal.authorize(Role::Deployer, "project_action")?;
-        self.parts.projects.project_action(principal, name, request, translate).await
+        self.parts.projects.project_action(principal, name, request).await
     }
 
     /// Fails for a local Docker Compose whose directory only has this project's name.
@@ -180,9 +175,8 @@ impl Service {
         &self,
         principal: &Principal,
         record: &mut Record,
-        translate: Translate,
     ) -> Result<(), ServiceError> {
         principal.authorize(Role::Deployer, "place_container")?;
-        self.parts.projects.place_container(principal, record, translate).await
+        self.parts.projects.place_container(principal, record).await
     }
 }

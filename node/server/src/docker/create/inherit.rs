@@ -7,8 +7,8 @@ use gossip_core::container::MountSpec;
 use serde_json::Value;
 use starling_agent::containers::Container;
 use starling_api::frameworks::docker::Inherited;
+use starling_api::frameworks::docker::translate::{link, network_name};
 
-use crate::docker::translate::{link, network_name};
 use crate::docker::{Call, Refusal, entries, images, inspect, text, words};
 
 pub(in crate::docker) async fn of(

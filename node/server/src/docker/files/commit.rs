@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use starling_agent::containers::Container;
+use starling_api::frameworks::docker::translate::is_unset;
 use starling_api::image_types::ImageItem;
 use starling_api::image_types::config::merge;
 use starling_api::query::SignalQuery;
@@ -13,7 +14,6 @@ use starling_api::session::Opening;
 
 use super::Access;
 use super::archive::next;
-use crate::docker::translate::is_unset;
 use crate::docker::{Call, Refusal, Reply, created, images, inspect, items, ok, words};
 use crate::streams::records;
 

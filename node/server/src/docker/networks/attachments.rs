@@ -5,10 +5,10 @@ use axum::response::IntoResponse as _;
 use gossip_core::container::NetworkSpec;
 use serde_json::{Map, Value, json};
 use starling_agent::containers::{Container, Locked};
+use starling_api::frameworks::docker::translate::{link, network_name};
 use starling_api::frameworks::docker::{Attachment, Record};
 
-use crate::docker::translate::{link, network_name};
-use crate::docker::{Call, Refusal, Reply, create, networks, no_content, text, words};
+use crate::docker::{Call, Refusal, Reply, networks, no_content, text, words};
 
 fn record(it: &Container) -> Result<Record, Refusal> {
     it.record.as_deref().cloned().ok_or_else(|| {
@@ -77,8 +77,7 @@ pub(in crate::docker) async fn unlink(call: &Call, it: &Container, alias: &str) 
 
 /// Stores the configuration for the next start, and puts it into effect if the container runs.
 async fn apply(call: &Call, it: &Locked, record: &Record) -> Result<(), Refusal> {
-    let (spec, _) =
-        call.service.plan_container(&call.principal, (record, &it.namespace), create::job).await?;
+    let (spec, _) = call.service.plan_container(&call.principal, (record, &it.namespace)).await?;
     let mut attachment = None;
     if let Some(job) = it.job.as_ref().filter(|_| it.is_active()) {
         let wanted = spec.groups.first().and_then(|it| it.networking()).cloned();

@@ -3,10 +3,11 @@
 use gossip_core::container::ImageSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
+use starling_agent::host::launch::request::check_flags;
+use starling_api::frameworks::docker::translate::{Translation, capitalize, is_unset, set_fields};
 use starling_api::frameworks::docker::{SPEC_LABEL, user_labels};
 use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 
-use crate::docker::translate::{Translation, capitalize, is_unset, set_fields};
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
@@ -263,7 +264,7 @@ pub(super) async fn job(
     it.set("namespace", old.map_or(call.namespace(), |it| &it.namespace).into());
     scheduling(&mut it, &mut left)?;
     let force = take(&mut left, FORCE).as_u64().and_then(|it| it.try_into().ok()).unwrap_or(0);
-    let mut job = it.finish(None)?;
+    let mut job = it.finish(None, check_flags)?;
     it.warnings.extend(
         set_fields(&left)
             .iter()

@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 use gossip_core::container::Networking;
 use serde_json::json;
 
-use super::{Translation, is_unset, link, network_name, set_fields};
-use crate::docker::{Refusal, entries, text, words};
+use super::{TranslateError, Translation, is_unset, link, network_name, set_fields};
+use crate::frameworks::docker::{text, words};
+use crate::frameworks::json::entries;
 
 /// The fields of an endpoint that are translated, and those that `inspect` reports and clients send back.
 const OF_ENDPOINTS: [&str; 9] = [
@@ -38,7 +39,7 @@ impl Endpoints {
         self.aliases.iter().for_each(|(alias, network)| own.add_alias(alias, network));
     }
 
-    pub(super) fn take(config: &mut Translation) -> Result<Self, Refusal> {
+    pub(super) fn take(config: &mut Translation) -> Result<Self, TranslateError> {
         let mut own = Self::default();
         let (mode, endpoints) = (
             config.take("/HostConfig/NetworkMode"),
@@ -86,9 +87,9 @@ impl Endpoints {
             if let Some(address) =
                 endpoint["IPAMConfig"]["IPv4Address"].as_str().filter(|address| !address.is_empty())
             {
-                let address = address
-                    .parse()
-                    .map_err(|_bad| Refusal::bad(format!("invalid IPv4 address: {address}")))?;
+                let address = address.parse().map_err(|_bad| {
+                    TranslateError::invalid(format!("invalid IPv4 address: {address}"))
+                })?;
                 own.addresses.insert(network.to_owned(), address);
                 config.is_local = true;
             }
@@ -96,7 +97,7 @@ impl Endpoints {
                 set_fields(endpoint).into_iter().filter(|it| !OF_ENDPOINTS.contains(&it.as_str()))
             {
                 if field.starts_with("IP") {
-                    return Err(Refusal::unsupported(
+                    return Err(TranslateError::unsupported(
                         format!("{field} on the network {name}"),
                         "only IPv4 addresses can be chosen",
                     ));

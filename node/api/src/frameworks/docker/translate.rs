@@ -12,12 +12,16 @@ use gossip_core::container::{
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::spec::{JobSpec, Program};
 use serde_json::{Map, Value, json};
-use starling_api::file::volume_options;
-use starling_api::frameworks::docker::{Inherited, SOCKET_LABEL};
-use starling_api::frameworks::health_check::HealthCheck;
-use starling_api::job::{JobRequest, Outside, mounts};
 
-use super::{Refusal, entries, items, text, words};
+use super::{Inherited, SOCKET_LABEL, text, texts, words};
+use crate::file::volume_options;
+use crate::frameworks::health_check::HealthCheck;
+use crate::frameworks::json::{entries, items};
+use crate::job::{JobRequest, Outside, mounts};
+use crate::types::Complaint;
+
+/// The code of an error that Docker's clients get as status 501.
+pub const NOT_IMPLEMENTED: &str = "not_implemented";
 
 /// Fields whose value is that of a `JobRequest` field.
 const SAME: [(&str, &str); 34] = [
@@ -79,20 +83,47 @@ const REFUSED: [&str; 8] = [
     "StorageOpt",
 ];
 
+/// Why a configuration has no job.
+#[derive(Debug, thiserror::Error)]
+pub enum TranslateError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("Starling does not support {what}; {hint}")]
+    Unsupported { what: String, hint: &'static str },
+}
+
+impl TranslateError {
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::Invalid(message.into())
+    }
+
+    fn unsupported(what: impl Into<String>, hint: &'static str) -> Self {
+        Self::Unsupported { what: what.into(), hint }
+    }
+
+    pub fn complaint(&self) -> Complaint {
+        let code = match self {
+            Self::Invalid(_) => "container",
+            Self::Unsupported { .. } => NOT_IMPLEMENTED,
+        };
+        Complaint::new(code, self.to_string())
+    }
+}
+
 /// A configuration whose fields are taken out as they are translated.
 #[derive(Debug)]
-pub(super) struct Translation {
+pub struct Translation {
     left: Value,
-    pub(super) fields: Map<String, Value>,
-    pub(super) warnings: Vec<String>,
+    pub fields: Map<String, Value>,
+    pub warnings: Vec<String>,
     /// Whether it uses a path, a port or a device of the host that its client is on.
-    pub(super) is_local: bool,
+    is_local: bool,
     /// Its mounts are added where the configuration mounts nothing itself.
     pub(super) inherited: Inherited,
     tmpfs_volumes: BTreeMap<String, String>,
 }
 
-pub(super) fn is_unset(value: &Value) -> bool {
+pub fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(it) => !it,
@@ -104,7 +135,7 @@ pub(super) fn is_unset(value: &Value) -> bool {
 }
 
 /// The paths of the fields that are set.
-pub(super) fn set_fields(value: &Value) -> Vec<String> {
+pub fn set_fields(value: &Value) -> Vec<String> {
     let of_field = |(name, inner): (&String, &Value)| match inner {
         Value::Object(_) => {
             set_fields(inner).into_iter().map(|it| format!("{name}.{it}")).collect()
@@ -115,7 +146,7 @@ pub(super) fn set_fields(value: &Value) -> Vec<String> {
 }
 
 /// Docker reads field names in any case, and docker-py sends some in lower case.
-pub(super) fn capitalize(value: &mut Value) {
+pub fn capitalize(value: &mut Value) {
     let Some(fields) = value.as_object_mut() else {
         value.as_array_mut().into_iter().flatten().for_each(capitalize);
         return;
@@ -132,18 +163,18 @@ pub(super) fn capitalize(value: &mut Value) {
 }
 
 /// Docker's default network has two names.
-pub(super) fn network_name(name: &str) -> &str {
+pub fn network_name(name: &str) -> &str {
     if ["", "default"].contains(&name) { "bridge" } else { name }
 }
 
 /// The container and the alias of `NAME[:ALIAS]`, or of `/NAME:/OWNER/ALIAS`.
-pub(super) fn link(text: &str) -> (&str, &str) {
+pub fn link(text: &str) -> (&str, &str) {
     let (name, alias) = text.split_once(':').unwrap_or((text, text));
     (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))
 }
 
 impl Translation {
-    pub(super) fn new(config: &Value) -> Self {
+    pub fn new(config: &Value) -> Self {
         Self {
             left: config.clone(),
             fields: Map::new(),
@@ -158,23 +189,28 @@ impl Translation {
         self.left.pointer_mut(pointer).map(Value::take).unwrap_or_default()
     }
 
-    pub(super) fn set(&mut self, field: &str, value: Value) {
+    pub fn set(&mut self, field: &str, value: Value) {
         self.fields.extend((!is_unset(&value)).then(|| (field.to_owned(), value)));
     }
 
-    pub(super) fn push(&mut self, field: &str, item: String) {
+    pub fn push(&mut self, field: &str, item: String) {
         let all = self.fields.entry(field).or_insert(json!([]));
         all.as_array_mut().into_iter().for_each(|it| it.push(item.clone().into()));
     }
 
-    /// The job's container runs on `node` if it is local.
-    pub(super) fn finish(&mut self, node: Option<&str>) -> Result<JobSpec, Refusal> {
+    /// The job's container runs on `node` if it is local. `check` validates the finished spec.
+    pub fn finish(
+        &mut self,
+        node: Option<&str>,
+        check: fn(&JobSpec) -> Result<(), Complaint>,
+    ) -> Result<JobSpec, TranslateError> {
         let access =
             self.left["Labels"][SOCKET_LABEL].as_str().map_or(Ok(ApiAccess::Viewer), str::parse);
-        let access = access.map_err(|why| Refusal::bad(format!("{SOCKET_LABEL}: {why}")))?;
+        let access =
+            access.map_err(|why| TranslateError::invalid(format!("{SOCKET_LABEL}: {why}")))?;
         let driver = text(&self.left["HostConfig"]["LogConfig"]["Type"]);
         if !["", "local", "json-file", "none"].contains(&driver) {
-            return Err(Refusal::bad(format!(
+            return Err(TranslateError::invalid(format!(
                 "logger: no log driver named '{driver}' is registered"
             )));
         }
@@ -186,19 +222,19 @@ impl Translation {
         let command = words(&self.take("/Cmd"));
         self.set("command", command.into());
         let (entrypoint, health) = (self.take("/Entrypoint"), self.health()?);
-        let (all_mounts, provided) = self.mounts(access).map_err(Refusal::bad)?;
+        let (all_mounts, provided) = self.mounts(access).map_err(TranslateError::invalid)?;
         let has_volume = all_mounts.iter().any(|it| matches!(it, MountSpec::Volume { .. }));
         match text(&self.left["HostConfig"]["VolumeDriver"]) {
             "" | "local" => _ = self.take("/HostConfig/VolumeDriver"),
             _ if has_volume => {
-                return Err(Refusal::unsupported("volume drivers", "remove this option"));
+                return Err(TranslateError::unsupported("volume drivers", "remove this option"));
             }
             _ => {}
         }
         self.limits();
         let shares = self.take("/HostConfig/CpuShares").as_u64();
         let endpoints = network::Endpoints::take(self)?;
-        self.is_local |= node.is_some() && starling_api::file::compose::uses_machine(&self.fields);
+        self.is_local |= node.is_some() && crate::file::compose::uses_machine(&self.fields);
         if let Some(node) = node.filter(|_| self.is_local) {
             self.push("constraint", format!("node.id=={node}"));
         }
@@ -207,14 +243,15 @@ impl Translation {
             .iter()
             .find(|it| REFUSED.iter().any(|refused| it.split('.').any(|part| part == *refused)))
         {
-            return Err(Refusal::unsupported(field, "remove this option"));
+            return Err(TranslateError::unsupported(field.as_str(), "remove this option"));
         }
         self.warnings.extend(
             left.iter().map(|it| format!("{it} is not supported by Starling and has no effect")),
         );
-        let request = JobRequest::from_fields(&self.fields)
-            .map_err(|error| Refusal::bad(format!("{}: {}", error.field, error.reason)))?;
-        let invalid = |it: starling_api::types::Complaint| Refusal::bad(it.one_line());
+        let request = JobRequest::from_fields(&self.fields).map_err(|error| {
+            TranslateError::invalid(format!("{}: {}", error.field, error.reason))
+        })?;
+        let invalid = |it: Complaint| TranslateError::invalid(it.one_line());
         let resources = request.resources.clone();
         let mut spec = request.spec(&Outside::NONE, |_| Ok(())).map_err(invalid)?;
         for task in spec.tasks_mut() {
@@ -230,15 +267,17 @@ impl Translation {
                 it.tmpfs_volumes.clone_from(&self.tmpfs_volumes);
             }
         }
-        starling_agent::host::launch::request::check_flags(&spec).map(|()| spec).map_err(invalid)
+        check(&spec).map(|()| spec).map_err(invalid)
     }
 
     /// As under Docker, a container that is unhealthy keeps running, unless it is a service's.
-    fn health(&mut self) -> Result<HealthSpec, Refusal> {
+    fn health(&mut self) -> Result<HealthSpec, TranslateError> {
         let given = words(&self.take("/Healthcheck/Test"));
         let test = HealthTest::of_docker(&given);
         if test.is_none() && !given.is_empty() {
-            return Err(Refusal::bad("Healthcheck.Test starts with CMD, CMD-SHELL or NONE"));
+            return Err(TranslateError::invalid(
+                "Healthcheck.Test starts with CMD, CMD-SHELL or NONE",
+            ));
         }
         let mut number =
             |name: &str| self.take(&format!("/Healthcheck/{name}")).as_u64().filter(|it| *it > 0);
@@ -420,16 +459,14 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
         _ if !["", "local"].contains(&text(&driver["Name"])) => {
             Err("only the local volume driver is supported".to_owned())
         }
-        "volume" | "" if !is_unset(&driver["Options"]) => match volume_options::mount(
-            &super::volumes::texts(&driver["Options"]),
-            &target,
-            read_only,
-        )? {
-            MountSpec::Tmpfs { .. } => {
-                Err("create a tmpfs volume with `docker volume create`".to_owned())
+        "volume" | "" if !is_unset(&driver["Options"]) => {
+            match volume_options::mount(&texts(&driver["Options"]), &target, read_only)? {
+                MountSpec::Tmpfs { .. } => {
+                    Err("create a tmpfs volume with `docker volume create`".to_owned())
+                }
+                other => Ok(other),
             }
-            other => Ok(other),
-        },
+        }
         "volume" | "" => {
             Ok(MountSpec::Volume { name: source.to_owned(), target, read_only, options })
         }
@@ -458,11 +495,11 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
 mod tests {
     use super::*;
 
-    fn translated(host: Value) -> Result<(JobSpec, Translation), Refusal> {
+    fn translated(host: Value) -> Result<(JobSpec, Translation), TranslateError> {
         let mut it =
             Translation::new(&json!({ "Image": "app", "Cmd": "date", "HostConfig": host }));
         it.set("name", "a".into());
-        it.finish(Some("abc")).map(|spec| (spec, it))
+        it.finish(Some("abc"), |_| Ok(())).map(|spec| (spec, it))
     }
 
     #[test]
@@ -480,7 +517,8 @@ mod tests {
             (Some(1 << 26), 0, false)
         );
         assert_eq!(task.run.container().and_then(|it| it.api_access()), Some(ApiAccess::Viewer));
-        assert_eq!(translated(json!({ "Runtime": "kata" })).expect_err("refused").0, 501);
+        let refused = translated(json!({ "Runtime": "kata" })).expect_err("refused");
+        assert_eq!(refused.complaint().code, NOT_IMPLEMENTED);
         let (spec, _) =
             translated(json!({ "PortBindings": { "80/tcp": [{ "HostPort": "8080" }] } }))
                 .expect("valid");
