@@ -5,6 +5,7 @@ pub mod allocation;
 pub(crate) mod allocations;
 pub mod bidder;
 pub(crate) mod bidding;
+pub mod decline;
 pub mod footprint;
 pub mod frameworks;
 pub mod gpus;

@@ -13,6 +13,7 @@ use gossip_core::spec::{GroupSpec, TaskSpec};
 
 use super::volumes::host_paths;
 use crate::view::View;
+use crate::worker::decline::{DeclineCause, Declined};
 
 pub(crate) struct Candidate<'a> {
     pub(crate) place: &'a Place,
@@ -27,7 +28,7 @@ impl Candidate<'_> {
         &self,
         group: &GroupSpec,
         emulates: impl Fn(&str) -> bool,
-    ) -> Option<String> {
+    ) -> Option<Declined> {
         let Self { place, architecture, trusts_jobs } = *self;
         let native = architecture_of(architecture).unwrap_or(architecture);
         let affinity = || {
@@ -45,15 +46,19 @@ impl Candidate<'_> {
         };
         let trust = || {
             let request = group.needs_trust(&place.id).filter(|_| !trusts_jobs)?;
-            Some(format!("{request}, and this node has no --trust-jobs"))
+            let reason = format!("{request}, and this node has no --trust-jobs");
+            Some(Declined::unfit(DeclineCause::NeedsTrust, reason))
         };
         let paths = || {
             group.path_pin().filter(|pinned| *pinned != place.id)?;
             Some(host_paths::elsewhere(group, "the node where it was submitted"))
         };
         let mut constraints = group.constraints.iter();
-        let constraint = constraints.find_map(|rule| rule.against_on(place, architecture));
-        constraint.or_else(paths).or_else(affinity).or_else(platform).or_else(trust)
+        if let Some(reason) = constraints.find_map(|rule| rule.against_on(place, architecture)) {
+            return Some(Declined::unfit(DeclineCause::Constraint, reason));
+        }
+        let other = paths().or_else(affinity).or_else(platform);
+        other.map(|reason| Declined::from(Decline::Unfit { reason })).or_else(trust)
     }
 }
 

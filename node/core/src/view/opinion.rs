@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 use crate::policy::{affinity, eligibility, network, quota, sizing, volumes};
+use crate::worker::decline::{DeclineCause, Declined};
 
 /// What one node says to a job's open slots, if it were asked now.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -21,6 +22,9 @@ pub struct Opinion {
     pub would_bid: bool,
     /// Why not, or what room it has.
     pub reason: String,
+    /// Why not, for programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<DeclineCause>,
     /// For clients of earlier versions: the job's last round, where this node called.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub called: Option<(WallTime, Round)>,
@@ -32,9 +36,11 @@ impl View<'_> {
         let (generation, spec) = self.cluster.state().spec_of(job)?;
         let (node, name) = (self.cluster.me(), self.cluster.node_name(&self.cluster.me()));
         let ledger = &self.bidding.bidder().ledger;
-        let at_all =
-            self.cluster.declines_all().map(|reason| Decline::NotBidding { reason: reason.into() });
-        let decline = at_all.or_else(|| {
+        let at_all = self.cluster.declines_all().map(|reason| Declined {
+            decline: Decline::NotBidding { reason: reason.into() },
+            cause: self.cluster.hindrance().is_none().then_some(DeclineCause::Cordoned),
+        });
+        let declined = at_all.or_else(|| {
             spec.groups.iter().find_map(|group| {
                 let slot = |index| SlotId { job: *job, group: group.name.clone(), index };
                 let is_open = |index: u32| {
@@ -47,9 +53,10 @@ impl View<'_> {
                 if let Some(why) = volumes::refusal(self.cluster, *job, (spec, group), open)
                     .or_else(|| eligibility::drill_refusal(self, group))
                 {
-                    return Some(why);
+                    return Some(why.into());
                 }
-                let away = || self.bidding.away(now, job, &group.name, &generation);
+                let away =
+                    || self.bidding.away(now, job, &group.name, &generation).map(Declined::from);
                 if let Some(unfit) = self.bidding.bidder().unfit(group).or_else(away) {
                     return Some(unfit);
                 }
@@ -57,22 +64,27 @@ impl View<'_> {
                     return Some(why);
                 }
                 if let Some(apart) = network::apart(self, spec, group) {
-                    return Some(apart);
+                    return Some(apart.into());
                 }
                 let first = spec.pod().and_then(|_| group.indices().find(|index| is_open(*index)));
                 if let Some(reason) =
                     first.and_then(|index| affinity::obstacle(self, &node, spec, &slot(index)))
                 {
-                    return Some(Decline::NotBidding { reason });
+                    return Some(Decline::NotBidding { reason }.into());
                 }
-                let over = quota::over_quota(self, job, spec, &group.name);
-                over.or_else(|| ledger.decline(&group.ask(), &group.gpus()))
+                if let Some(over) = quota::over_quota(self, job, spec, &group.name) {
+                    return Some(Declined::new(DeclineCause::Quota, over));
+                }
+                ledger
+                    .decline(&group.ask(), &group.gpus())
                     .or_else(|| sizing::fit(self, *job, group, is_open).err())
+                    .map(Declined::from)
             })
         });
-        let reason = decline
-            .as_ref()
-            .map_or_else(|| format!("has capacity: {} free", ledger.free()), Decline::to_string);
-        Some(Opinion { node, name, would_bid: decline.is_none(), reason, called: None })
+        let (reason, cause) = match &declined {
+            Some(why) => (why.decline.to_string(), why.cause),
+            None => (format!("has capacity: {} free", ledger.free()), None),
+        };
+        Some(Opinion { node, name, would_bid: declined.is_none(), reason, cause, called: None })
     }
 }

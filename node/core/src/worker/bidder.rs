@@ -18,6 +18,7 @@ use gossip_core::slot::{COUNTER_MAX, ClaimRank, Epoch, GroupName};
 use gossip_core::spec::{COUNT_MAX, GroupSpec, JobSpec};
 
 use crate::policy::eligibility::Candidate;
+use crate::worker::decline::{DeclineCause, Declined};
 use crate::worker::footprint::{Bound, Footprint};
 use crate::worker::ledger::{Hold, Ledger};
 use crate::worker::stock::{Stock, pressure_price};
@@ -73,18 +74,21 @@ pub struct Lacks {
 }
 
 impl Lacks {
-    fn against(&self, group: &GroupSpec) -> Option<String> {
+    fn against(&self, group: &GroupSpec) -> Option<Declined> {
         let mut containers = group.tasks.iter().filter_map(|task| task.run.container());
         let unsupported = containers.find_map(|it| {
             let needs_ids = !it.has_trust(container::Trust::HostIds);
             self.containers.as_ref().or(self.user_namespaces.as_ref().filter(|_| needs_ids))
         });
         if let Some(why) = unsupported {
-            return Some(format!("cannot run this container: {why}; run `starling doctor` there"));
+            let reason = format!("cannot run this container: {why}; run `starling doctor` there");
+            return Some(Decline::Unfit { reason }.into());
         }
         let kinds = group.limit_kinds();
         let (kind, why) = self.limits.iter().find(|(kind, _)| kinds.contains(kind))?;
-        Some(format!("the job asks for {}, which this node cannot enforce: {why}", kind.field()))
+        let reason =
+            format!("the job asks for {}, which this node cannot enforce: {why}", kind.field());
+        Some(Declined::unfit(DeclineCause::UnenforcedLimit, reason))
     }
 }
 
@@ -125,7 +129,7 @@ impl Bidder {
             return decline(Decline::Unfit { reason: format!("no group {}", call.group) }, held);
         };
         if let Some(unfit) = self.unfit(group) {
-            return decline(unfit, held);
+            return decline(unfit.decline, held);
         }
         let absurd = epoch.counter.max(call.generation.counter) > COUNTER_MAX;
         if absurd || call.indices.len() > COUNT_MAX as usize {
@@ -135,7 +139,7 @@ impl Bidder {
             return decline(Decline::Outdated { answered: answered.counter }, held);
         }
         let most = match self.bound(spec, &call.job, group) {
-            Some((0, why)) => return decline(why, held),
+            Some((0, why)) => return decline(why.decline, held),
             bound => bound.and_then(|(most, _)| most.try_into().ok()).unwrap_or(usize::MAX),
         };
         let (each, which) = (group.ask(), group.gpus());
@@ -200,19 +204,20 @@ impl Bidder {
                 false => format!("it has as many copies as one node may have: {most}"),
             };
             let left = (most as u64).saturating_sub(self.ledger.promised(job, &group.name));
-            (left, Decline::NotBidding { reason })
+            let cause = (!spec.global).then_some(DeclineCause::MaxPerNode);
+            (left, Declined { decline: Decline::NotBidding { reason }, cause })
         });
         let of_others = self.ledger.ground().bound(&Footprint::of(spec, group));
         of_copies.into_iter().chain(of_others).min_by_key(|(most, _)| *most)
     }
 
     /// Why this node never runs a group that others might.
-    pub fn unfit(&self, group: &GroupSpec) -> Option<Decline> {
-        Some(Decline::Unfit { reason: self.obstacle(group).or_else(|| self.lacks.against(group))? })
+    pub fn unfit(&self, group: &GroupSpec) -> Option<Declined> {
+        self.obstacle(group).or_else(|| self.lacks.against(group))
     }
 
     /// The part of [`Self::unfit`] that other nodes can see too.
-    pub(crate) fn obstacle(&self, group: &GroupSpec) -> Option<String> {
+    pub(crate) fn obstacle(&self, group: &GroupSpec) -> Option<Declined> {
         let (place, trusts_jobs) = (&self.place, self.trust == Trust::Given);
         let candidate = Candidate { place, architecture: std::env::consts::ARCH, trusts_jobs };
         candidate.obstacle(group, |needed| self.stock.emulated.contains(needed))

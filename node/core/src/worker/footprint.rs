@@ -12,6 +12,8 @@ use gossip_core::market::Decline;
 use gossip_core::pool::{self, Amounts, ITEMS_MAX, Items, Pool, PoolName, Pools, show_amount};
 use gossip_core::spec::{GroupSpec, JobSpec, TaskSpec, reference};
 
+use crate::worker::decline::{DeclineCause, Declined};
+
 /// Of so many ports at the beginning of a pool any may be the first that is tried.
 const FIRST_PORTS: u64 = 1024;
 
@@ -59,7 +61,7 @@ pub struct Ground<'a> {
 }
 
 /// How many more copies a node may have, and why no more than that.
-pub type Bound = (u64, Decline);
+pub type Bound = (u64, Declined);
 
 impl Footprint {
     /// Of the ports, disk space and named resources that a framework has.
@@ -147,8 +149,11 @@ impl Footprint {
 impl Ground<'_> {
     /// The narrowest bound on more copies of `it`; `None` where there is none.
     pub fn bound(&self, it: &Footprint) -> Option<Bound> {
-        let unfit = self.company(it).or_else(|| self.too_many_items(it));
-        let unfit = unfit.map(|reason| (0, Decline::Unfit { reason }));
+        let company =
+            self.company(it).map(|reason| Declined::unfit(DeclineCause::NearOrAvoid, reason));
+        let items =
+            || self.too_many_items(it).map(|reason| Declined::from(Decline::Unfit { reason }));
+        let unfit = company.or_else(items).map(|why| (0, why));
         let pools = it.amounts.iter().map(|(name, amount)| self.pool(name, *amount));
         let ports = it.ports.iter().map(|port| self.port(port, &it.job));
         unfit.into_iter().chain(pools).chain(ports).min_by_key(|(most, _)| *most)
@@ -197,12 +202,17 @@ impl Ground<'_> {
     fn pool(&self, name: &PoolName, each: u64) -> Bound {
         let lacks = |has| format!("{name} {} < {}", show_amount(has), show_amount(each));
         let size = match self.pools.get(name).map(Pool::size) {
-            None => return (0, Decline::Unfit { reason: format!("it has no resource {name}") }),
-            Some(size) if size < each => return (0, Decline::TooLarge { lacks: lacks(size) }),
+            None => {
+                let reason = format!("it has no resource {name}");
+                return (0, Declined::unfit(DeclineCause::MissingResource, reason));
+            }
+            Some(size) if size < each => {
+                return (0, Decline::TooLarge { lacks: lacks(size) }.into());
+            }
             Some(size) => size,
         };
         let free = self.left_of(name, size);
-        (free / each.max(1), Decline::Full { lacks: lacks(free % each.max(1)) })
+        (free / each.max(1), Decline::Full { lacks: lacks(free % each.max(1)) }.into())
     }
 
     fn left_of(&self, name: &PoolName, size: u64) -> u64 {
@@ -221,7 +231,7 @@ impl Ground<'_> {
         let owner = self.all().find(|(it, _)| it.ports.iter().any(is_same));
         let lacks =
             format!("port {} is taken by {}", port.host, owner.map_or(job, |(it, _)| &it.job));
-        (owner.is_none().into(), Decline::Full { lacks })
+        (owner.is_none().into(), Declined::new(DeclineCause::PortTaken, Decline::Full { lacks }))
     }
 }
 
@@ -246,7 +256,9 @@ mod tests {
         let ground = Ground { pools: &pools, claimed: vec![&other[0].footprint], held: vec![] };
         let mut late = publishing("", false);
         late.ports[0].host = 82;
-        assert_eq!(ground.bound(&late).expect("one").0, 0, "nobody names one that was chosen");
+        let (most, why) = ground.bound(&late).expect("one");
+        assert_eq!(most, 0, "nobody names one that was chosen");
+        assert_eq!(why.cause, Some(DeclineCause::PortTaken));
     }
 
     #[test]
@@ -264,6 +276,8 @@ mod tests {
         }
         assert_eq!(ground.bound(&Footprint::default()), None);
         let near = Footprint { near: vec!["web".into()], ..Footprint::default() };
-        assert_eq!(ground.bound(&near).expect("one").0, 0, "who may come is not here");
+        let (most, why) = ground.bound(&near).expect("one");
+        assert_eq!(most, 0, "who may come is not here");
+        assert_eq!(why.cause, Some(DeclineCause::NearOrAvoid));
     }
 }

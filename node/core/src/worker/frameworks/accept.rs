@@ -248,8 +248,8 @@ impl Frameworks {
             if !left.contains(&info.resources) {
                 return Err(invalid("it uses more resources than the offer has left"));
             }
-            if let Some(decline) = step.cx.bidding.bidder().unfit(group) {
-                return Err(Refusal::Task(decline.to_string()));
+            if let Some(unfit) = step.cx.bidding.bidder().unfit(group) {
+                return Err(Refusal::Task(unfit.decline.to_string()));
             }
             // As under Docker, each node may have its own copy of a volume that nobody declared.
             let cluster = step.cx.cluster;

@@ -142,6 +142,7 @@ fn a_job_waits_for_a_node_that_is_as_it_asks_and_goes_there_once_one_is() {
     assert_eq!(cluster.places(), []);
     let opinion = cluster.cores[1].opinion_on(cluster.clock().moment, &job()).expect("known");
     assert!(opinion.reason.contains("node.labels.zone==attic"), "{}", opinion.reason);
+    assert_eq!(opinion.cause, Some(crate::worker::decline::DeclineCause::Constraint));
     cluster.ask(2, label("zone", "Attic"));
     cluster.run(100);
     assert_eq!(cluster.places(), [(2, 1), (2, 2), (2, 3)]);

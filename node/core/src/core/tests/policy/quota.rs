@@ -33,7 +33,8 @@ fn a_namespace_gets_no_more_than_its_quota_and_others_all_they_want() {
         .iter()
         .find(|job| cluster.cores[1].job_view(job).is_some_and(|view| view.running < view.wanted));
     let opinion = cluster.cores[1].opinion_on(cluster.clock().moment, short.expect("one"));
-    let reason = opinion.expect("known").reason;
+    let crate::view::Opinion { reason, cause, .. } = opinion.expect("known");
+    assert_eq!(cause, Some(crate::worker::decline::DeclineCause::Quota));
     assert!(reason.ends_with("the quota of team is used up: tasks 4 of 4"), "{reason}");
     // It is no job, and there is more once it says so.
     assert!(cluster.cores[2].job_views().iter().all(|view| !view.name.is_empty()));
