@@ -20,6 +20,25 @@ use crate::support::{Host, Told, until};
 
 const RELEASE: Release = Release("16738fd4");
 
+/// The file from which the release deployed the project `shop`.
+const SHOP: &str = "
+services:
+  web:
+    image: notes:latest
+    command: [/busybox, sleep, 1d]
+    restart: always
+    secrets: [key]
+    volumes:
+      - /bin/busybox:/busybox:ro
+      - ./site.conf:/site.conf:ro
+      - ./uploads:/uploads
+      - orders:/orders
+secrets:
+  key: {file: key.txt}
+volumes:
+  orders:
+";
+
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Api {
@@ -49,6 +68,8 @@ fn a_data_directory_keeps_the_objects_and_data_of_every_front_end() {
         assert_docker_files(host);
         assert_service_files(host);
         assert_volumes(host);
+        reapply_services(host);
+        assert_service_files(host);
     });
 }
 
@@ -225,6 +246,34 @@ fn assert_service_files(host: &Host) {
     }
     let fetch = "exec wiki.1 /busybox timeout 5 /busybox wget -qO- http://docs/row";
     until("the Kubernetes Service answers", || host.line(fetch).out == "page\n");
+}
+
+/// Replaces the tasks of the release's Compose service and Deployment with today's translation.
+fn reapply_services(host: &Host) {
+    let specs =
+        || ["shop-web", "wiki"].map(|job| host.read(&format!("jobs/{job}"))["spec"].clone());
+    let before = specs();
+    let shop = host.data().with_file_name("shop");
+    fs::create_dir_all(shop.join("uploads")).expect("a directory");
+    for (file, content) in [
+        ("compose.yaml", SHOP),
+        ("site.conf", "shipped\n"),
+        ("uploads/seed", "seeded\n"),
+        ("key.txt", "compose secret\n"),
+    ] {
+        fs::write(shop.join(file), content).expect("a file");
+    }
+    host.run(&["compose", "-f", text(&shop.join("compose.yaml")), "up", "--wait"]).ok();
+
+    let path = "/apis/apps/v1/namespaces/default/deployments/wiki";
+    let mut patch = curl(host, Api::Kubernetes, "admin", path);
+    patch.args(["-X", "PATCH", "-H", "content-type: application/merge-patch+json"]);
+    let (status, body) = send(patch.args(["-d", r#"{"metadata":{"labels":{"applied":"again"}}}"#]));
+    assert_eq!(status, 200, "{body}");
+    // Only the new form mounts a service account's token.
+    let token = "exec wiki.1 /busybox test -e /var/run/secrets/kubernetes.io/serviceaccount/token";
+    until("the pod is replaced", || host.line(token).code == 0);
+    assert!(before.iter().zip(specs()).all(|(old, new)| *old != new));
 }
 
 /// Every named volume has one current copy, and the framework's has what its task wrote.

@@ -137,10 +137,6 @@ impl JobManager {
         let Some(spot) = self.locate(principal, task).await? else { return Ok(()) };
         let wish = SignalQuery { signal: None, main: true };
         match self.control(principal, &spot, "restart", &wish).await {
-            // Its node runs 0.1.0.
-            Err(error) if error.kind() == ErrorKind::NotFound && task.state.is_alive() => {
-                self.control(principal, &spot, "terminate", &wish).await.map(drop)
-            }
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
