@@ -7,20 +7,20 @@ use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use flate2::bufread::MultiGzDecoder;
 use gossip_core::spec::{Download, Treatment};
+use runtime::http::{Client, Proxies, Trust};
 use starling_api::frameworks::workload::FetchOrder;
-use ureq::tls::{Certificate, TlsConfig};
 use url::Url;
 
 /// A source that sends nothing for this long has failed, as in Mesos.
 const STALL_MAX: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 64 << 10;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub(crate) fn main() -> ExitCode {
     let Some(order) = std::env::var(FetchOrder::VARIABLE)
@@ -82,9 +82,14 @@ impl Watched {
     fn fill(&mut self, mut from: impl Read) -> Outcome {
         let mut chunk = vec![0; CHUNK_BYTES];
         while let length @ 1.. = from.read(&mut chunk)? {
-            self.file.write_all(&chunk[..length])?;
-            let _reported_already = self.progress.try_send(());
+            self.append(&chunk[..length])?;
         }
+        Ok(())
+    }
+
+    fn append(&mut self, chunk: &[u8]) -> Outcome {
+        self.file.write_all(chunk)?;
+        let _reported_already = self.progress.try_send(());
         Ok(())
     }
 }
@@ -100,57 +105,62 @@ fn copy(source: &str, ca_bundle: Option<&Path>, sink: &mut Watched) -> Outcome {
         ))?;
         return sink.fill(File::open(source)?);
     }
-    let mut url = Url::parse(source)?;
+    let url = Url::parse(source)?;
+    if url.scheme() != "ftp" {
+        return download(&http_client(ca_bundle)?, url, None, |chunk| sink.append(chunk));
+    }
     let decode =
         |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let login = (!url.username().is_empty())
-        .then(|| (decode(url.username()), decode(url.password().unwrap_or_default())));
-    if url.scheme() == "ftp" {
-        let mut server = suppaftp::FtpStream::connect(&url.socket_addrs(|| None)?[..])?;
-        let (user, password) =
-            login.unwrap_or_else(|| ("anonymous".to_owned(), "starling@".to_owned()));
-        server.login(user, password)?;
-        server.set_passive_nat_workaround(true);
-        server.transfer_type(suppaftp::types::FileType::Binary)?;
-        return server
-            .retr(&decode(url.path().trim_start_matches('/')), |data| Ok(sink.fill(data)))?;
-    }
-    let _has_no_host = url.set_username("").and(url.set_password(None));
-    let mut request = http_client(ca_bundle).get(url.as_str());
-    if let Some((user, password)) = login {
-        request = request.header(
-            "authorization",
-            format!(
-                "Basic {}",
-                data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes())
-            ),
-        );
-    }
-    let response = request.call()?;
-    if !response.status().is_success() {
-        return Err(format!("HTTP status {}", response.status()).into());
-    }
-    sink.fill(response.into_body().into_reader())
+    let (user, password) = match url.username() {
+        "" => ("anonymous".to_owned(), "starling@".to_owned()),
+        user => (decode(user), decode(url.password().unwrap_or_default())),
+    };
+    let mut server = suppaftp::FtpStream::connect(&url.socket_addrs(|| None)?[..])?;
+    server.login(user, password)?;
+    server.set_passive_nat_workaround(true);
+    server.transfer_type(suppaftp::types::FileType::Binary)?;
+    server.retr(&decode(url.path().trim_start_matches('/')), |data| Ok(sink.fill(data)))?
 }
 
 /// It trusts the authorities of the node and of the image, and uses the task's proxy variables.
-pub(crate) fn http_client(ca_bundle: Option<&Path>) -> ureq::Agent {
-    let found = [
-        rustls_native_certs::load_native_certs(),
-        rustls_native_certs::load_certs_from_paths(ca_bundle, None),
-    ];
-    let roots = found
-        .iter()
-        .flat_map(|found| &found.certs)
-        .map(|der| Certificate::from_der(der).to_owned());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls =
-        TlsConfig::builder().root_certs(roots.into()).unversioned_rustls_crypto_provider(provider);
-    ureq::Agent::config_builder()
-        .tls_config(tls.build())
-        .redirect_auth_headers(ureq::config::RedirectAuthHeaders::SameHost)
-        .build()
-        .into()
+pub(crate) fn http_client(ca_bundle: Option<&Path>) -> Outcome<Client> {
+    let mut trust = Trust::host();
+    trust.add_valid(rustls_native_certs::load_certs_from_paths(ca_bundle, None).certs);
+    let mut proxies = Proxies::default().or_environment();
+    // A scheme without its own variable uses any HTTP proxy that is set.
+    let all = ["ALL_PROXY", "all_proxy"].into_iter().filter_map(|name| std::env::var(name).ok());
+    let fallback = all
+        .chain(proxies.https_proxy.clone())
+        .chain(proxies.http_proxy.clone())
+        .find(|proxy| !proxy.is_empty() && !proxy.starts_with("socks"));
+    proxies.http_proxy = proxies.http_proxy.or_else(|| fallback.clone());
+    proxies.https_proxy = proxies.https_proxy.or(fallback);
+    Ok(Client::new(trust.client_config()?, proxies))
+}
+
+/// Passes the body of a successful GET to `write`. Blocks, so an async task must not call it.
+pub(crate) fn download(
+    client: &Client,
+    url: Url,
+    within: Option<Duration>,
+    mut write: impl FnMut(&[u8]) -> Outcome,
+) -> Outcome {
+    let transfer = async {
+        let mut response = client.get(url).await?;
+        if !response.status().is_success() {
+            return Outcome::<()>::Err(format!("HTTP status {}", response.status()).into());
+        }
+        while let Some(chunk) = response.chunk().await.map_err(|error| error.without_url())? {
+            write(&chunk)?;
+        }
+        Ok(())
+    };
+    let limit = within.unwrap_or(Duration::MAX);
+    let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let outcome = executor.block_on(async { tokio::time::timeout(limit, transfer).await });
+    // A name lookup that hangs cannot be cancelled.
+    executor.shutdown_background();
+    outcome.map_err(|_elapsed| format!("the download took over {} s", limit.as_secs()))?
 }
 
 fn treat(path: &Path, treatment: Treatment) -> Outcome {

@@ -38,6 +38,7 @@ mod daemon;
 pub mod doctor;
 mod frame;
 pub mod gpu;
+pub mod http;
 mod ids;
 pub mod image;
 pub mod input;

@@ -8,6 +8,8 @@ pub mod dockerd;
 pub(crate) mod grants;
 pub(crate) mod hooks;
 pub mod launch;
+#[cfg(test)]
+pub(crate) mod mock_server;
 pub(crate) mod paths;
 pub mod systemd;
 pub(crate) mod tls;

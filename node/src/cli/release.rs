@@ -1,7 +1,7 @@
 //! Reads a release from a directory or an HTTPS address.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use starling_api::file::FILE_BYTES_MAX;
 use starling_api::remote::{Manifest, ReleaseFile, parse_key};
 use tempfile::TempDir;
 
-const ANSWER_WITHIN: Option<Duration> = Some(Duration::from_secs(30));
+use crate::fetcher::{self, Outcome};
+
 const DOWNLOAD_WITHIN: Option<Duration> = Some(Duration::from_secs(3600));
 
 pub(crate) type Error = Box<dyn std::error::Error>;
@@ -85,14 +86,12 @@ impl Source {
                 (format!("{}/{name}", url.trim_end_matches('/')), downloads.path().join(name))
             }
         };
-        let request = crate::fetcher::http_client(None).get(url).config().https_only(true);
-        let request = request.timeout_connect(ANSWER_WITHIN).timeout_global(DOWNLOAD_WITHIN);
-        let body = request.build().call()?.into_body().into_reader();
-        if io::copy(&mut body.take(limit.saturating_add(1)), &mut File::create(&path)?)? > limit {
-            return Err(
-                format!("it has more than {limit} bytes; check the release's address").into()
-            );
-        }
+        let file = File::create(&path)?;
+        // The caller may be an async task.
+        let outcome = std::thread::spawn(move || download(&url, file, limit)).join();
+        outcome
+            .unwrap_or_else(|_panic| Err("the download failed".into()))
+            .map_err(|error| starling_api::text::chain(&*error))?;
         Ok(path)
     }
 
@@ -104,4 +103,18 @@ impl Source {
         };
         read().map_err(|error: Error| format!("{name}: {error}").into())
     }
+}
+
+fn download(url: &str, mut file: File, limit: u64) -> Outcome {
+    let client = fetcher::http_client(None)?.https_only();
+    let mut size = 0;
+    fetcher::download(&client, url.parse()?, DOWNLOAD_WITHIN, |chunk| {
+        size += chunk.len() as u64;
+        if size > limit {
+            return Err(
+                format!("it has more than {limit} bytes; check the release's address").into()
+            );
+        }
+        Ok(file.write_all(chunk)?)
+    })
 }

@@ -39,8 +39,8 @@ pub use error::ImageError;
 pub use progress::{Progress, Stage, Watcher};
 pub use reference::{BadReference, Reference};
 pub use registry::{
-    Credential, CredentialHelpers, DockerConfig, Patience, PinnedImage, Proxies, PullOptions,
-    PushOptions, RegistryError, RegistryOptions, SharedWatcher, Speak, pull, pull_manifests, push,
+    Credential, CredentialHelpers, DockerConfig, Patience, PinnedImage, PullOptions, PushOptions,
+    RegistryError, RegistryOptions, SharedWatcher, Speak, pull, pull_manifests, push,
     read_docker_config,
 };
 pub use save::save;

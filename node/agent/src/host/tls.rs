@@ -1,8 +1,7 @@
 //! TLS for the agent's own requests, and the validity of certificates.
 
-use std::sync::Arc;
-
 use gossip_core::moment::WallTime;
+use runtime::http::Trust;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -13,15 +12,11 @@ const EXPIRING_WITHIN: i64 = 14 * 24 * 3600;
 pub(crate) fn client_config(
     extra: Option<&str>,
 ) -> Result<rustls::ClientConfig, Box<dyn std::error::Error + Send + Sync>> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut trust = Trust::host();
     for certificate in CertificateDer::pem_slice_iter(extra.unwrap_or_default().as_bytes()) {
-        roots.add(certificate?)?;
+        trust.add(certificate?)?;
     }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions()?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    Ok(trust.client_config()?)
 }
 
 /// In seconds since 1970.

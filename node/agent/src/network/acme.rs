@@ -6,20 +6,22 @@
 //! made twice only issues two valid certificates.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use gossip_core::container::{Route, Tls};
 use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::OverlaySettings;
 use gossip_core::rendezvous;
-
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::BodyExt as _;
 use instant_acme::{
-    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier,
-    NewAccount, NewOrder, OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse,
+    ChallengeType, HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
+use runtime::http::{Client, Proxies, retry_after};
 use serde::{Deserialize, Serialize};
 use starling_api::frameworks::document::{Collection, Content};
 use starling_api::frameworks::kubernetes::Resource;
@@ -43,6 +45,8 @@ const TURN: Duration = Duration::from_secs(120);
 const RETRY_FIRST: Duration = Duration::from_secs(15);
 const RETRY_FACTOR: u32 = 4;
 const RETRY_MAX: Duration = Duration::from_secs(3600);
+/// A longer `Retry-After` is cut to this, so that a wrong one cannot let a certificate expire.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// For a new account's thumbprint to reach the proxies of all nodes.
 const SPREAD_FOR: Duration = Duration::from_secs(3);
@@ -173,12 +177,14 @@ pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
                 failure: None,
             });
             if Instant::now() >= attempts.next {
-                let ordered = timeout(ORDER_TIMEOUT, order(&manager, &settings, &host)).await;
+                let asked = AskedPause::default();
+                let ordered =
+                    timeout(ORDER_TIMEOUT, order(&manager, &settings, &host, &asked)).await;
                 let failure = ordered.unwrap_or_else(|late| Err(late.into())).err();
                 attempts.failure =
                     failure.map(|it| format!("no certificate for {host}: {}", chain(&*it)));
                 attempts.failure.iter().for_each(|it| tracing::warn!("{it}"));
-                attempts.next = Instant::now() + attempts.pause;
+                attempts.next = Instant::now() + asked.at_least(attempts.pause);
                 attempts.pause = (attempts.pause * RETRY_FACTOR).min(RETRY_MAX);
             }
         }
@@ -209,13 +215,60 @@ fn is_due(manager: &NetworkManager, stored: &StoredValue, settings: &OverlaySett
     })
 }
 
-fn client(settings: &OverlaySettings) -> Result<AccountBuilder, Failure> {
-    let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls::client_config(settings.acme_ca.as_deref())?)
-        .https_only()
-        .enable_http1()
-        .build();
-    Ok(Account::builder_with_http(Box::new(Client::builder(TokioExecutor::new()).build(connector))))
+/// The last `Retry-After` of a refusal during one order. instant-acme's errors omit it.
+#[derive(Clone, Default)]
+struct AskedPause(Arc<Mutex<Duration>>);
+
+impl AskedPause {
+    fn at_least(&self, pause: Duration) -> Duration {
+        pause.max(*locked(&self.0))
+    }
+}
+
+/// Sends the requests of instant-acme.
+#[derive(Clone)]
+struct Transport {
+    client: Client,
+    asked: AskedPause,
+}
+
+impl Transport {
+    fn new(ca: Option<&str>, proxies: Proxies, asked: &AskedPause) -> Result<Self, Failure> {
+        let client = Client::new(tls::client_config(ca)?, proxies).https_only().bypassing_local();
+        Ok(Self { client, asked: asked.clone() })
+    }
+
+    fn for_settings(settings: &OverlaySettings, asked: &AskedPause) -> Result<Self, Failure> {
+        Self::new(settings.acme_ca.as_deref(), Proxies::default().or_environment(), asked)
+    }
+
+    fn account_builder(&self) -> AccountBuilder {
+        Account::builder_with_http(Box::new(self.clone()))
+    }
+
+    async fn send(
+        &self,
+        request: hyper::Request<BodyWrapper<Bytes>>,
+    ) -> Result<BytesResponse, Failure> {
+        let (head, body) = request.into_parts();
+        let url = url::Url::parse(&head.uri.to_string())?;
+        let body = body.collect().await?.to_bytes();
+        let response = self.client.send(head.method, &url, head.headers, body).await?;
+        if let Some(wait) = retry_after(response.status(), response.headers()) {
+            *locked(&self.asked.0) = wait.min(RETRY_AFTER_MAX);
+        }
+        Ok(BytesResponse::from(hyper::Response::<reqwest::Body>::from(response)))
+    }
+}
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: hyper::Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let transport = self.clone();
+        Box::pin(async move { transport.send(request).await.map_err(instant_acme::Error::Other) })
+    }
 }
 
 async fn store(
@@ -228,16 +281,20 @@ async fn store(
         .map_err(|it| it.one_line())?)
 }
 
-async fn account(manager: &NetworkManager, settings: &OverlaySettings) -> Result<Account, Failure> {
+async fn account(
+    manager: &NetworkManager,
+    settings: &OverlaySettings,
+    transport: &Transport,
+) -> Result<Account, Failure> {
     let wanted = account_object(settings);
     if let Some(known) = manager.agent.store.look(move |core, _| stored(core, &wanted)).await? {
         let bytes = known
             .plaintext(Kind::Acme, &manager.agent.facts.key)
             .ok_or("this node cannot read the account yet")?;
         let known: StoredAccount = serde_json::from_slice(&bytes)?;
-        return Ok(client(settings)?.from_credentials(known.credentials).await?);
+        return Ok(transport.account_builder().from_credentials(known.credentials).await?);
     }
-    register(manager, settings).await
+    register(manager, settings, transport).await
 }
 
 /// Whether the CA has deleted or deactivated the account (RFC 8555, 6.2 and 7.3.6).
@@ -251,6 +308,7 @@ fn is_forgotten(error: &instant_acme::Error) -> bool {
 async fn register(
     manager: &NetworkManager,
     settings: &OverlaySettings,
+    transport: &Transport,
 ) -> Result<Account, Failure> {
     let contact = settings.acme_email.as_ref().map(|it| format!("mailto:{it}"));
     let contact = Vec::from_iter(contact.as_deref());
@@ -260,7 +318,7 @@ async fn register(
         only_return_existing: false,
     };
     let (account, credentials) =
-        client(settings)?.create(&request, settings.acme_directory.clone(), None).await?;
+        transport.account_builder().create(&request, settings.acme_directory.clone(), None).await?;
     store(
         manager,
         account_object(settings),
@@ -274,12 +332,14 @@ async fn order(
     manager: &NetworkManager,
     settings: &OverlaySettings,
     host: &str,
+    asked: &AskedPause,
 ) -> Result<(), Failure> {
+    let transport = &Transport::for_settings(settings, asked)?;
     let names = [Identifier::Dns(host.to_owned())];
     let request = NewOrder::new(&names);
-    let mut order = match account(manager, settings).await?.new_order(&request).await {
+    let mut order = match account(manager, settings, transport).await?.new_order(&request).await {
         Err(error) if is_forgotten(&error) => {
-            register(manager, settings).await?.new_order(&request).await?
+            register(manager, settings, transport).await?.new_order(&request).await?
         }
         order => order?,
     };
@@ -310,4 +370,38 @@ async fn order(
         pem: format!("{chain}\n{}", key.serialize_pem()),
     };
     store(manager, certificate_object(host), &certificate).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::mock_server;
+
+    fn get(url: &str) -> hyper::Request<BodyWrapper<Bytes>> {
+        hyper::Request::get(url).body(BodyWrapper::default()).expect("a request")
+    }
+
+    #[tokio::test]
+    async fn requests_use_the_proxy_unless_no_proxy_lists_the_ca() {
+        let (proxy, serve) = mock_server::busy().await;
+        let (https_proxy, no_proxy) = (Some(proxy), Some("203.0.113.8".to_owned()));
+        let proxies = Proxies { http_proxy: None, https_proxy, no_proxy };
+        let transport = Transport::new(None, proxies, &AskedPause::default()).expect("a client");
+        let (sent, head) = tokio::join!(transport.request(get("https://203.0.113.7/")), serve);
+        assert!(sent.is_err() && head.starts_with("CONNECT 203.0.113.7:443 "), "{head}");
+        let listed = url::Url::parse("https://203.0.113.8/").expect("a URL");
+        assert!(matches!(transport.client.proxy_for(&listed).await, Ok(None)));
+    }
+
+    #[tokio::test]
+    async fn retry_after_delays_the_next_order() {
+        let (url, serve) = mock_server::busy().await;
+        let tls = runtime::http::Trust::empty().client_config().expect("a configuration");
+        let client = Client::new(tls, Proxies::default());
+        let transport = Transport { client, asked: AskedPause::default() };
+        let (sent, _head) = tokio::join!(transport.request(get(&url)), serve);
+        assert!(sent.is_ok());
+        assert_eq!(transport.asked.at_least(RETRY_FIRST), Duration::from_secs(120));
+        assert_eq!(transport.asked.at_least(RETRY_MAX), RETRY_MAX);
+    }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Credential, CredentialHelpers, Proxies};
+use super::{Credential, CredentialHelpers};
+use crate::http::Proxies;
 use crate::image::{Digest, Origin, Packing, Platform};
 use crate::unpack::Bounds;
 

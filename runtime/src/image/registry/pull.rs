@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use super::blob::pipe;
 use super::crew::{all, blocking};
-use super::line::Lines;
 use super::manifest::{Found, Lookup};
 use super::session::{Session, Wish};
+use super::transport::Transport;
 use super::watch::{SharedWatcher, Watch};
 use super::{PullOptions, RegistryError};
 use crate::image::{
@@ -95,8 +95,8 @@ async fn find(
     reference: &Reference,
     options: &PullOptions,
 ) -> Result<(Vec<Arc<Session>>, Found), ImageError> {
-    let lines = Arc::new(Lines::new(&options.registry));
-    let sources = sources(&lines, reference, options)?;
+    let transport = Arc::new(Transport::new(&options.registry));
+    let sources = sources(&transport, reference, options)?;
     let here = options.platform.clone().unwrap_or_else(Platform::here);
     let (architectures, pinned) = (options.architectures.as_ref(), options.pinned);
     let lookup = Lookup { reference, platform: &here, architectures, pinned, images };
@@ -106,7 +106,7 @@ async fn find(
 
 /// The mirrors of the reference's host, in their order, and the host itself.
 fn sources(
-    lines: &Arc<Lines>,
+    transport: &Arc<Transport>,
     reference: &Reference,
     options: &PullOptions,
 ) -> Result<Vec<Arc<Session>>, RegistryError> {
@@ -125,7 +125,7 @@ fn sources(
     }
     places.push(reference.clone());
     let session = |place: &Reference| {
-        Session::new(lines, place.host(), place.path(), Wish::Pull, registry).map(Arc::new)
+        Session::new(transport, place.host(), place.path(), Wish::Pull, registry).map(Arc::new)
     };
     places.iter().map(session).collect()
 }

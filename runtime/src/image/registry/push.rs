@@ -14,8 +14,8 @@ use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
 use super::crew::{all, blocking};
-use super::line::Lines;
 use super::session::{Ask, Session, Wish};
+use super::transport::Transport;
 use super::watch::{SharedWatcher, Watch};
 use super::{PushOptions, upload};
 use crate::image::{
@@ -43,9 +43,9 @@ pub async fn push(
 ) -> Result<Digest, ImageError> {
     let watch = Watch::new(watcher);
     let work = async {
-        let lines = Arc::new(Lines::new(&options.registry));
+        let transport = Arc::new(Transport::new(&options.registry));
         let (host, path) = (reference.host(), reference.path());
-        let session = Session::new(&lines, host, path, Wish::Push, &options.registry)?;
+        let session = Session::new(&transport, host, path, Wish::Push, &options.registry)?;
         let source = Source::read(images, id)?;
         let session = Arc::new(session);
         let layers = layers(images, &session, &source, options.packing, &watch).await?;

@@ -5,14 +5,12 @@
 
 use hyper::Method;
 use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, RETRY_AFTER};
+use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 
 use super::RegistryError;
-use super::line::Content;
-use super::retry;
-use super::session::{Answer, Session};
-use super::url::Allowed;
+use super::session::{Answer, Ask, Session};
+use crate::http::retry_after;
 
 /// Longest refusal that is read.
 pub(super) const REFUSAL_BYTES_MAX: usize = 64 << 10;
@@ -24,8 +22,7 @@ impl Session {
     /// What an answer that is none of success means.
     pub(super) async fn refusal(&self, answer: Answer, wanted: &str) -> RegistryError {
         let Answer { status, headers, body, ours, .. } = answer;
-        let after = headers.get(RETRY_AFTER).and_then(|after| after.to_str().ok());
-        let after = retry::after(after);
+        let after = retry_after(status, &headers);
         let words = body.little(REFUSAL_BYTES_MAX).await;
         let words = if ours { Words::read(&words) } else { None };
         let spoke = words.is_some();
@@ -56,18 +53,11 @@ impl Session {
 
     /// Whether a registry answers there, asked when an answer left that open.
     async fn is_registry(&self) -> bool {
-        let url = self.server.at("/v2/");
-        let make = || self.request(&Method::GET, &url, &[], None, Content::Whole(None));
-        let Ok(given) = self.lines.ask(&self.server, Allowed::Any, make).await else {
-            return false;
-        };
-        let (head, body) = given.into_parts();
-        body.little(REFUSAL_BYTES_MAX).await;
-        let html = head
-            .headers
-            .get(CONTENT_TYPE)
-            .is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
-        matches!(head.status, StatusCode::OK | StatusCode::UNAUTHORIZED) && !html
+        let ask = Ask::new(Method::GET, self.server.at("/v2/"));
+        let Ok(answer) = self.exchange(&ask, &ask.url, None).await else { return false };
+        let html = answer.header(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"));
+        answer.body.little(REFUSAL_BYTES_MAX).await;
+        matches!(answer.status, StatusCode::OK | StatusCode::UNAUTHORIZED) && !html
     }
 }
 

@@ -70,11 +70,6 @@ fn may_pass(error: &RegistryError, met: Met) -> bool {
     }
 }
 
-/// What a `Retry-After` in seconds says. Dates, which no registry sends, are passed over.
-pub(super) fn after(header: Option<&str>) -> Option<Duration> {
-    header?.trim().parse().ok().map(Duration::from_secs)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -125,14 +120,6 @@ mod tests {
         ] {
             let pause = Tries::new().next(&error, met, &Patience::default(), 0);
             assert_eq!(pause.is_some(), again, "{error}");
-        }
-    }
-
-    #[test]
-    fn a_retry_after_is_seconds() {
-        assert_eq!(after(Some(" 7 ")), Some(Duration::from_secs(7)));
-        for odd in [None, Some("-1"), Some("Wed, 21 Oct 2026 07:28:00 GMT"), Some("")] {
-            assert_eq!(after(odd), None);
         }
     }
 }

@@ -18,20 +18,17 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use hyper::header::{
-    AUTHORIZATION, HOST, HeaderMap, HeaderName, LOCATION, USER_AGENT, WWW_AUTHENTICATE,
+    AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, LOCATION, WWW_AUTHENTICATE,
 };
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, StatusCode};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::challenge::Challenge;
-use super::line::{Body, Content, Lines, Pieces};
 use super::refusal::{REFUSAL_BYTES_MAX, plain};
 use super::retry::{Met, Tries};
+use super::transport::{Body, Content, Pieces, Transport};
 use super::url::{Allowed, Reach, Server, Url, reach};
 use super::{Credential, Patience, RegistryError, RegistryOptions, Speak};
-
-/// As whom we ask.
-const AGENT: &str = concat!("starling/", env!("CARGO_PKG_VERSION"));
 
 /// How often one request may be sent elsewhere: as often as browsers go along.
 pub(super) const REDIRECTS_MAX: usize = 10;
@@ -45,7 +42,7 @@ pub(super) enum Wish {
 
 /// One registry and one repository of it.
 pub(super) struct Session {
-    pub(super) lines: Arc<Lines>,
+    transport: Arc<Transport>,
     /// As people write it.
     pub(super) host: String,
     pub(super) server: Server,
@@ -114,7 +111,7 @@ impl fmt::Debug for Session {
 
 impl Session {
     pub(super) fn new(
-        lines: &Arc<Lines>,
+        transport: &Arc<Transport>,
         host: &str,
         repository: &str,
         wish: Wish,
@@ -125,7 +122,7 @@ impl Session {
             source: std::io::ErrorKind::InvalidInput.into(),
         })?;
         Ok(Self {
-            lines: Arc::clone(lines),
+            transport: Arc::clone(transport),
             host: host.to_owned(),
             server,
             repository: repository.to_owned(),
@@ -214,13 +211,7 @@ impl Session {
             } else {
                 self.anonymous.lock().await.get(&url.server).cloned()
             };
-            let make = || {
-                let content = Content::Whole(ask.content.clone());
-                self.request(&ask.method, &url, &ask.headers, pass.as_deref(), content)
-            };
-            let given = self.lines.ask(&url.server, self.allowed(&url.server), make).await?;
-            let (head, body) = given.into_parts();
-            let answer = Answer { status: head.status, headers: head.headers, body, url, ours };
+            let answer = Answer { ours, ..self.exchange(ask, &url, pass.as_deref()).await? };
             self.met.fetch_or(ours, Ordering::Relaxed);
             if answer.status == StatusCode::UNAUTHORIZED && ours && !renewed {
                 renewed = true;
@@ -264,14 +255,18 @@ impl Session {
     ) -> Result<Answer, RegistryError> {
         let ours = url.server == self.server;
         let pass = if ours { self.pass.lock().await.clone() } else { None };
-        let mut content = Some(Content::Stream(pieces));
-        let make = || {
-            let content = content.take().unwrap_or(Content::Whole(None));
-            self.request(&method, &url, headers, pass.as_deref(), content)
-        };
-        let given = self.lines.ask(&url.server, self.allowed(&url.server), make).await?;
-        let (head, body) = given.into_parts();
-        Ok(Answer { status: head.status, headers: head.headers, body, url, ours })
+        self.request(&method, url, headers, pass.as_deref(), Content::Stream(pieces)).await
+    }
+
+    /// Sends a request to `url`, which a redirect may have changed, and returns any answer.
+    pub(super) async fn exchange(
+        &self,
+        ask: &Ask,
+        url: &Url,
+        pass: Option<&str>,
+    ) -> Result<Answer, RegistryError> {
+        let content = Content::Whole(ask.content.clone().unwrap_or_default());
+        self.request(&ask.method, url.clone(), &ask.headers, pass, content).await
     }
 
     /// Where an answer sends us, if we go there.
@@ -309,41 +304,40 @@ impl Session {
     }
 
     /// Which addresses a server may have.
-    pub(super) fn allowed(&self, server: &Server) -> Allowed {
+    fn allowed(&self, server: &Server) -> Allowed {
         let name = self.server.host.as_str();
         if *server == self.server {
             return Allowed::Any;
         }
         let here = name == "localhost" || name.ends_with(".localhost");
         let own = if here { Some(Reach::Machine) } else { name.parse().ok().map(reach) };
-        let own = own.or_else(|| self.lines.reach_of(&self.server));
+        let own = own.or_else(|| self.transport.reach_of(&self.server));
         Allowed::As(own.unwrap_or(Reach::Wide))
     }
 
-    pub(super) fn request(
+    async fn request(
         &self,
         method: &Method,
-        url: &Url,
+        url: Url,
         headers: &[(HeaderName, String)],
         pass: Option<&str>,
         content: Content,
-    ) -> Result<Request<Content>, RegistryError> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(url.path.as_str())
-            .header(HOST, url.server.authority())
-            .header(USER_AGENT, AGENT);
-        for (name, value) in headers {
-            request = request.header(name, value);
+    ) -> Result<Answer, RegistryError> {
+        let pass = pass.map(|pass| (AUTHORIZATION, pass.to_owned()));
+        let mut all = HeaderMap::new();
+        for (name, value) in headers.iter().chain(&pass) {
+            // Only credentials and tokens can contain what is invalid in a header.
+            let value =
+                HeaderValue::from_str(value).map_err(|_invalid| match self.credential() {
+                    Some(_) => self.unauthorised(),
+                    None => self.nonsense("returned a token that is not valid in a header"),
+                })?;
+            all.append(name, value);
         }
-        if let Some(pass) = pass {
-            request = request.header(AUTHORIZATION, pass);
-        }
-        // Of all that goes in, only credentials and tokens can hold what no header may.
-        request.body(content).map_err(|_unfit| match self.credential() {
-            Some(_) => self.unauthorised(),
-            None => self.nonsense("returned a token that is not valid in a header"),
-        })
+        let allowed = self.allowed(&url.server);
+        let (status, headers, body) =
+            self.transport.send(method, &url, allowed, all, content).await?;
+        Ok(Answer { status, headers, body, ours: url.server == self.server, url })
     }
 
     pub(super) fn nonsense(&self, why: impl Into<String>) -> RegistryError {

@@ -10,7 +10,6 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::challenge::Challenge;
-use super::line::Content;
 use super::refusal::REFUSAL_BYTES_MAX;
 use super::session::{Answer, Ask, REDIRECTS_MAX, Session, Wish, redirects};
 use super::url::{Url, escape};
@@ -106,13 +105,7 @@ impl Session {
         let (mut url, mut ours) = (ask.url.clone(), true);
         for _ in 0..=REDIRECTS_MAX {
             let pass = basic.as_deref().filter(|_| ours);
-            let make = || {
-                let content = Content::Whole(ask.content.clone());
-                self.request(&ask.method, &url, &ask.headers, pass, content)
-            };
-            let given = self.lines.ask(&url.server, self.allowed(&url.server), make).await?;
-            let (head, body) = given.into_parts();
-            let answer = Answer { status: head.status, headers: head.headers, body, url, ours };
+            let answer = Answer { ours, ..self.exchange(ask, &url, pass).await? };
             let keeps_method = matches!(answer.status.as_u16(), 307 | 308);
             if !keeps_method && !redirects(answer.status, &ask.method) {
                 return Ok(answer);

@@ -19,7 +19,6 @@ use tokio::sync::mpsc;
 
 use super::RegistryError;
 use super::crew::blocking;
-use super::line::Pieces;
 use super::pack::{Packed, pack};
 use super::refusal::REFUSAL_BYTES_MAX;
 use super::retry::Tries;
@@ -152,9 +151,8 @@ impl Layer<'_> {
         headers: &[(HeaderName, String)],
     ) -> Result<(Packed, Answer), ImageError> {
         let (to, from) = mpsc::channel(PIECES);
-        let pieces = Pieces { from, sent: Arc::default() };
         let sending = async {
-            let answer = self.session.send(method, place, headers, pieces).await?;
+            let answer = self.session.send(method, place, headers, from).await?;
             if answer.status.is_success() {
                 return Ok(answer);
             }

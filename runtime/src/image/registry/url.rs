@@ -45,7 +45,7 @@ pub(super) struct Url {
 }
 
 /// From where an address can be reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reach {
     /// From this machine alone.
     Machine,
@@ -118,6 +118,12 @@ impl Url {
         Self::parse(location)
     }
 
+    /// The form that reqwest takes. It may spell the host differently: `0x7f.1` is `127.0.0.1`.
+    pub(super) fn normalized(&self) -> Option<reqwest::Url> {
+        let scheme = if self.server.speak == Speak::Tls { "https" } else { "http" };
+        format!("{scheme}://{}{}", self.server.authority(), self.path).parse().ok()
+    }
+
     /// The same with one more parameter, whose value may have any characters.
     pub(super) fn with(&self, name: &str, value: &str) -> Self {
         let sign = if self.path.contains('?') { '&' } else { '?' };
@@ -152,7 +158,7 @@ fn bare(host: &str) -> &str {
 }
 
 /// Which addresses a server may have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Allowed {
     /// Any: people named it.
     Any,

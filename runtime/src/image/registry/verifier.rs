@@ -4,19 +4,51 @@
 //! certificate. Go and OpenSSL accept one that is itself in the trust store, and so does this.
 //! Its validity period, its names and the handshake signature are still checked.
 
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+
+use super::RegistryError;
+use crate::http::Trust;
+
+/// Trusts the host's authorities and those in `files`. Errors name `host`. Blocks.
+pub(super) fn client_config(files: &[PathBuf], host: &str) -> Result<ClientConfig, RegistryError> {
+    let mut trust = Trust::host();
+    for path in files {
+        let bad = |source| RegistryError::Authorities { path: path.clone(), source };
+        let certificates = CertificateDer::pem_file_iter(path)
+            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+            .map_err(|error| bad(io::Error::other(error)))?;
+        if trust.add_valid(certificates) == 0 {
+            return Err(bad(io::Error::other("it holds no certificate")));
+        }
+    }
+    if trust.roots.is_empty() {
+        return Err(RegistryError::NoAuthorities { host: host.to_owned() });
+    }
+    let failed = |source| RegistryError::Tls { host: host.to_owned(), source };
+    let mut config = trust.client_config().map_err(|error| failed(io::Error::other(error)))?;
+    let provider = Arc::clone(config.crypto_provider());
+    let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(trust.roots), provider)
+        .build()
+        .map_err(|error| failed(io::Error::other(error)))?;
+    let verifier = Verifier { standard, trusted: trust.certificates };
+    config.dangerous().set_certificate_verifier(Arc::new(verifier));
+    Ok(config)
+}
 
 #[derive(Debug)]
-pub(super) struct Verifier {
-    pub(super) standard: Arc<WebPkiServerVerifier>,
+struct Verifier {
+    standard: Arc<WebPkiServerVerifier>,
     /// The certificates of the trust store.
-    pub(super) trusted: Vec<CertificateDer<'static>>,
+    trusted: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {

@@ -15,9 +15,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use runtime::image::{
-    DockerConfig, Proxies, RegistryError, RegistryOptions, Speak, read_docker_config,
-};
+use runtime::http::Proxies;
+use runtime::image::{DockerConfig, RegistryError, RegistryOptions, Speak, read_docker_config};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -27,6 +27,8 @@ const STEP_EVERY: Duration = Duration::from_secs(2);
 const QUIET_AFTER_START: Duration = Duration::from_secs(20);
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// A longer `Retry-After` is cut to this, so that a receiver cannot hold back alerts for hours.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 /// Alertmanager expects firing alerts to be repeated.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// A sender that delivers nothing for this long hands over, because another node may have an uplink.
@@ -91,6 +93,15 @@ struct Pace {
     retry: Duration,
     /// When a heartbeat or a repetition is due.
     periodic: Instant,
+}
+
+impl Pace {
+    /// Delays the next delivery after one that failed.
+    fn back_off(&mut self, began: Instant, retry_after: Option<Duration>) {
+        let asked = retry_after.map(|wait| Instant::now() + wait.min(RETRY_AFTER_MAX));
+        self.not_before = (began + self.retry).max(asked.unwrap_or(began));
+        self.retry = (self.retry * 2).min(RETRY_MAX);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -246,9 +257,12 @@ impl Sender {
             if progress.error.is_none() {
                 tracing::warn!(receiver = name, %error, "cannot deliver to an alert receiver");
             }
-            self.failing_since.get_or_insert(began);
+            // A receiver that asks for a pause is reachable, and another sender would not wait.
+            if error.retry_after().is_none() {
+                self.failing_since.get_or_insert(began);
+            }
             progress.error = Some(crate::host::launch::naming::short(&error.to_string()));
-            (pace.not_before, pace.retry) = (began + pace.retry, (pace.retry * 2).min(RETRY_MAX));
+            pace.back_off(began, error.retry_after());
             return;
         }
         (progress.error, progress.last_delivery, pace.retry) = (None, Some(now.wall), RETRY_FIRST);
@@ -272,4 +286,21 @@ fn durable_part(queue: &Queue) -> Queue {
         progress.error.iter_mut().for_each(String::clear);
     }
     queue
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_extends_the_pause_up_to_a_limit() {
+        for (asked, expected) in [(None, 2), (Some(120), 120), (Some(u64::MAX), 600)] {
+            let now = Instant::now();
+            let mut pace =
+                Pace { is_busy: false, not_before: now, retry: RETRY_FIRST, periodic: now };
+            pace.back_off(now, asked.map(Duration::from_secs));
+            let pause = (pace.not_before - now).as_secs();
+            assert!((expected..expected + 30).contains(&pause), "{asked:?}: {pause}");
+        }
+    }
 }
