@@ -50,6 +50,7 @@ mod leftovers;
 mod loans;
 mod log;
 mod mend;
+pub mod mountinfo;
 mod names;
 pub mod net;
 mod order;

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 
+use procfs_core::{FromRead as _, process};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open};
@@ -104,24 +105,28 @@ pub(crate) struct Stat {
     pub(crate) start: u64,
 }
 
+impl From<process::Stat> for Stat {
+    fn from(full: process::Stat) -> Self {
+        let process::Stat { pid, ppid, pgrp, session, starttime, .. } = full;
+        Self { pid, parent: ppid, group: pgrp, session, start: starttime }
+    }
+}
+
 pub(crate) fn stat(pid: i32) -> io::Result<Stat> {
+    full_stat(pid).map(Stat::from)
+}
+
+/// All fields of `/proc/PID/stat`. An error of the read keeps its number, for [`is_gone`].
+pub(crate) fn full_stat(pid: i32) -> io::Result<process::Stat> {
     // One read: the kernel puts the line together anew for each.
     let mut text = [0; STAT_BYTES];
     let length = fs::File::open(format!("/proc/{pid}/stat"))?.read(&mut text)?;
-    parse_stat(pid, &String::from_utf8_lossy(text.get(..length).unwrap_or_default()))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unreadable /proc/PID/stat"))
+    parse_stat(text.get(..length).unwrap_or_default())
 }
 
-fn parse_stat(pid: i32, text: &str) -> Option<Stat> {
-    // The name may hold anything, closing brackets too; the last one ends it.
-    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
-    let _state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    let group = fields.next()?.parse().ok()?;
-    let session = fields.next()?.parse().ok()?;
-    // Field 22; six are gone.
-    let start = fields.nth(15)?.parse().ok()?;
-    Some(Stat { pid, parent, group, session, start })
+fn parse_stat(line: &[u8]) -> io::Result<process::Stat> {
+    process::Stat::from_read(line)
+        .map_err(|_invalid| io::Error::new(io::ErrorKind::InvalidData, "unreadable /proc/PID/stat"))
 }
 
 /// Every process there is, as far as it can be read.
@@ -162,11 +167,11 @@ mod tests {
 
     #[test]
     fn a_hostile_process_name_does_not_shift_the_fields() {
-        let text = "7 (a) R 1 (b)) S 3 4 5 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 999 1 2";
-        let stat = parse_stat(7, text).expect("a line");
+        let head = "7 (a) R 1 (b)) S 3 4 5 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 999";
+        let stat = parse_stat(format!("{head}{}", " 1".repeat(30)).as_bytes()).expect("a line");
         let wanted = Stat { pid: 7, parent: 3, group: 4, session: 5, start: 999 };
-        assert_eq!(stat, wanted);
-        assert_eq!(parse_stat(7, "7 (a) S 3"), None);
+        assert_eq!(Stat::from(stat), wanted);
+        assert!(parse_stat(b"7 (a) S 3").is_err());
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(crate) fn cpu_milli() -> u64 {
 
 /// Memory to offer: all but a tenth.
 pub(crate) fn memory_bytes() -> u64 {
-    offered_memory(usage::memory("MemTotal:").unwrap_or(MEMORY_UNKNOWN))
+    offered_memory(usage::memory().map_or(MEMORY_UNKNOWN, |memory| memory.mem_total))
 }
 
 pub(crate) fn offered_memory(total: u64) -> u64 {

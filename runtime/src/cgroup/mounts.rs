@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use super::layout::{Controller, Version};
+use crate::mountinfo::{MountInfo, parse_line};
 
 /// One mounted hierarchy that has something for us.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,58 +25,28 @@ pub(super) struct Mount {
 pub(super) fn mounts(mountinfo: &str) -> Vec<Mount> {
     let mut found: Vec<Mount> = Vec::new();
     for line in mountinfo.lines() {
-        let Some((point, mount)) = mount(line) else { continue };
+        let Some(mount) = parse_line(line) else { continue };
         // Whatever is mounted over a place, or over a place above it, hides it.
-        found.retain(|other| !other.point.starts_with(&point));
-        found.extend(mount);
+        found.retain(|other| !other.point.starts_with(&mount.mount_point));
+        found.extend(hierarchy(mount, line));
     }
     found
 }
 
-/// Where a line mounts, and the hierarchy if it is one of ours.
-fn mount(line: &str) -> Option<(PathBuf, Option<Mount>)> {
-    // 31 23 0:28 / /sys/fs/cgroup rw,relatime shared:9 - cgroup cgroup rw,cpu
-    let (place, kind) = line.split_once(" - ")?;
-    let mut place = place.split(' ').skip(3);
-    let root = unescape(place.next()?);
-    let point = PathBuf::from(unescape(place.next()?));
-    let mut kind = kind.split(' ');
-    let (fstype, _source) = (kind.next()?, kind.next()?);
-    let options: Vec<&str> = kind.next().unwrap_or_default().split(',').collect();
-    let hierarchy =
-        |version, controllers| Mount { version, controllers, root, point: point.clone() };
-    let mount = match fstype {
-        "cgroup2" => Some(hierarchy(Version::V2, Vec::new())),
+/// The hierarchy that is mounted, if it is one of ours.
+fn hierarchy(mount: MountInfo, line: &str) -> Option<Mount> {
+    // Saved layouts list controllers in the kernel's order, which `super_options` does not keep.
+    let options = line.rsplit(' ').next()?.split(',');
+    let controllers: Vec<_> = options.filter_map(Controller::from_legacy).collect();
+    let (version, controllers) = match mount.fs_type.as_str() {
+        "cgroup2" => (Version::V2, Vec::new()),
         // `noprefix` (the old cpuset mounts) changes the names of all files.
-        "cgroup" if !options.contains(&"noprefix") => {
-            let controllers: Vec<_> =
-                options.iter().filter_map(|name| Controller::from_legacy(name)).collect();
-            (!controllers.is_empty()).then(|| hierarchy(Version::V1, controllers))
+        "cgroup" if !controllers.is_empty() && !mount.super_options.contains_key("noprefix") => {
+            (Version::V1, controllers)
         }
-        _ => None,
+        _ => return None,
     };
-    Some((point, mount))
-}
-
-/// Spaces, tabs, newlines and backslashes come as three octal digits.
-fn unescape(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let code = (first == b'\\').then(|| after.get(..3)).flatten();
-        let code = code.and_then(|digits| std::str::from_utf8(digits).ok());
-        match code.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                rest = after.get(3..).unwrap_or_default();
-            }
-            None => {
-                out.push(first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    Some(Mount { version, controllers, root: mount.root, point: mount.mount_point })
 }
 
 /// The group of this process in the v2 hierarchy.

@@ -5,6 +5,8 @@
 
 use std::fs;
 
+use procfs_core::{FromRead as _, Meminfo};
+
 use super::group::{Group, entry};
 use super::layout::{Controller, Version};
 use super::{CgroupError, Tree};
@@ -83,8 +85,8 @@ impl HostLoad {
     /// `None` if the kernel does not tell.
     pub(crate) fn measure(tree: Option<&Tree>) -> Option<Self> {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let (meminfo, arc) = (read("/proc/meminfo"), read("/proc/spl/kstat/zfs/arcstats"));
-        let bytes = |label| field(&meminfo, label, 1).map(|kib| kib << 10);
+        let meminfo = Meminfo::from_file("/proc/meminfo").ok()?;
+        let arc = read("/proc/spl/kstat/zfs/arcstats");
         // The kernel does not count the cache of ZFS as available.
         let cache = field(&arc, "size ", 2)
             .zip(field(&arc, "c_min ", 2))
@@ -93,11 +95,8 @@ impl HostLoad {
         let total = limits.into_iter().filter_map(|path| field(&read(path), "", 0)).min()?;
         let threads = field(read("/proc/loadavg").split_once('/')?.1, "", 0)?;
         let mut host = Self {
-            memory: Supply {
-                total: bytes("MemTotal:")?,
-                available: bytes("MemAvailable:")? + cache,
-            },
-            free_swap: bytes("SwapFree:").unwrap_or(0),
+            memory: Supply { total: meminfo.mem_total, available: meminfo.mem_available? + cache },
+            free_swap: meminfo.swap_free,
             pids: Supply { total, available: total.saturating_sub(threads) },
             tasks: Load::default(),
         };

@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 
 use super::groups::Groups;
+use crate::mountinfo;
 use crate::proc::{self, ProcessMark, Stat};
 use crate::record::State;
 use crate::session::ProcessRow;
@@ -46,7 +47,7 @@ fn members(first: i32, supervisor: i32, groups: &Groups) -> io::Result<Vec<i32>>
     let space = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let own = fs::read_link("/proc/self/ns/pid").ok();
     let theirs = space(first).filter(|space| Some(space) != own.as_ref());
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+    let mounts = mountinfo::read()?;
     for Stat { pid, .. } in &all {
         let is_near = theirs.is_some() && space(*pid) == theirs;
         let is_member = !groups.is_empty()
@@ -67,14 +68,8 @@ fn descend(from: i32, all: &[Stat], found: &mut BTreeSet<i32>) {
 }
 
 fn row(pid: i32) -> Option<ProcessRow> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat).into_owned();
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    // Fields 14, 15 and 24 of proc(5); two are gone, and it counts from one.
-    let number = |at: usize| fields.get(at - 3)?.parse::<u64>().ok();
-    let ticks = number(14)?.saturating_add(number(15)?);
-    let pages = number(24)?;
+    let stat = proc::full_stat(pid).ok()?;
+    let ticks = stat.utime.saturating_add(stat.stime);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let uid = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     let uid = uid.split_ascii_whitespace().nth(1)?.parse().ok()?;
@@ -83,14 +78,14 @@ fn row(pid: i32) -> Option<ProcessRow> {
     let words = words.get(..COMMAND_BYTES).unwrap_or(words);
     let command = String::from_utf8_lossy(words).replace('\0', " ");
     // Of a zombie the kernel keeps no more than the name.
-    let command = if command.is_empty() { format!("[{name}]") } else { command };
+    let command = if command.is_empty() { format!("[{}]", stat.comm) } else { command };
     let second = rustix::param::clock_ticks_per_second().max(1);
     Some(ProcessRow {
         pid,
         uid,
-        state: (*fields.first()?).to_owned(),
+        state: stat.state.to_string(),
         cpu_ms: ticks.saturating_mul(1000) / second,
-        memory_bytes: pages.saturating_mul(rustix::param::page_size() as u64),
+        memory_bytes: stat.rss.saturating_mul(rustix::param::page_size() as u64),
         command,
     })
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use gossip_core::container::{ImageSpec, MountSpec, RootSpec, Use, is_guarded};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{GroupSpec, Program, TaskSpec};
+use runtime::mountinfo::{self, MountInfo};
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
@@ -142,13 +143,8 @@ fn enclosing_directory(uid: u32, path: &Path) -> Option<&Path> {
 }
 
 /// Whether a mount point below `top` contains `path` or is inside it. Bind mounts are recursive.
-fn crosses_mount(mountinfo: &str, top: &Path, path: &Path) -> bool {
-    const ESCAPES: [(&str, &str); 4] =
-        [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
-    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).any(|field| {
-        let point =
-            ESCAPES.into_iter().fold(field.to_owned(), |text, (from, to)| text.replace(from, to));
-        let point = Path::new(&point);
+fn crosses_mount(mounts: &[MountInfo], top: &Path, path: &Path) -> bool {
+    mounts.iter().map(|mount| &mount.mount_point).any(|point| {
         !top.starts_with(point) && (path.starts_with(point) || point.starts_with(path))
     })
 }
@@ -261,11 +257,10 @@ impl Grants {
     /// the project. This exposes nothing new: the user may already mount the enclosing directory.
     fn may_adopt(&self, uid: u32, path: &Path) -> bool {
         let Some(top) = enclosing_directory(uid, path) else { return false };
-        // The lossy conversion below would hide the mounts of a path that is not UTF-8.
+        // The mount table is decoded lossily, so a path that is not UTF-8 would match no mount.
         path.to_str().is_some()
             && !resolve(&self.data).starts_with(top)
-            && fs::read("/proc/self/mountinfo")
-                .is_ok_and(|mounts| !crosses_mount(&String::from_utf8_lossy(&mounts), top, path))
+            && mountinfo::read().is_ok_and(|mounts| !crosses_mount(&mounts, top, path))
     }
 
     pub(crate) fn put(&self, fingerprint: &ContentHash, grant: &Grant) -> io::Result<()> {
@@ -400,8 +395,9 @@ mod tests {
             ("/data/db", true),
             ("/data/db/inner", true),
         ] {
-            let mountinfo = format!(r"30 1 8:1 / /home/my\040app{below} rw - ext4 /dev/sda1 rw");
-            assert_eq!(crosses_mount(&mountinfo, top, &top.join("data/db")), expected, "{below}");
+            let line = format!(r"30 1 8:1 / /home/my\040app{below} rw - ext4 /dev/sda1 rw");
+            let mounts = [mountinfo::parse_line(&line).expect("a mount")];
+            assert_eq!(crosses_mount(&mounts, top, &top.join("data/db")), expected, "{below}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs_core::{FromRead as _, Meminfo};
 use rustix::fs::StatVfs;
 
 /// A file system is filling from this share on.
@@ -56,11 +57,9 @@ impl Space {
     }
 }
 
-/// A line of `/proc/meminfo`, in bytes.
-pub(crate) fn memory(label: &str) -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let kib = text.lines().find_map(|line| line.strip_prefix(label))?.trim().strip_suffix("kB")?;
-    Some(kib.trim().parse::<u64>().ok()?.saturating_mul(1024))
+/// The host's memory, in bytes.
+pub(crate) fn memory() -> Option<Meminfo> {
+    Meminfo::from_file("/proc/meminfo").ok()
 }
 
 /// The busy and the total ticks of all CPUs, and their number.

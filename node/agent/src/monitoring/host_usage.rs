@@ -21,8 +21,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn local(State(agent): State<Agent>) -> Json<HostUsage> {
     let (cpu_used_milli, cpu_milli) = usage::cpu().await.unwrap_or_default();
-    let [memory_bytes, available] =
-        ["MemTotal:", "MemAvailable:"].map(|label| usage::memory(label).unwrap_or(0));
+    let (memory_bytes, available) = usage::memory()
+        .map_or((0, 0), |memory| (memory.mem_total, memory.mem_available.unwrap_or(0)));
     let (used, free) =
         Space::under(&agent.facts.data).map_or((0, 0), |disk| (disk.used, disk.free));
     Json(HostUsage {

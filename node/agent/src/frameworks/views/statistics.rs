@@ -26,13 +26,15 @@ impl Frameworks {
         // The first line is the sum of all CPUs.
         let count_cpus =
             |stat: String| stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+        let (memory_bytes, free_memory_bytes) =
+            memory().map(|memory| (memory.mem_total, memory.mem_free)).unzip();
         HostView {
             started: facts.started,
             data_directory: directory.display().to_string(),
             cpus: fs::read_to_string("/proc/stat").ok().map(count_cpus),
             load: std::array::from_fn(|column| load.split(' ').nth(column)?.parse().ok()),
-            memory_bytes: memory("MemTotal:"),
-            free_memory_bytes: memory("MemFree:"),
+            memory_bytes,
+            free_memory_bytes,
         }
     }
 

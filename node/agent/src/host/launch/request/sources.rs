@@ -11,6 +11,7 @@ use gossip_core::container::{MountSpec, Use};
 use gossip_core::id::NodeId;
 use gossip_core::slot::{ClaimRank, SlotId};
 use gossip_core::spec::TaskSpec;
+use runtime::mountinfo::{self, MountOptFields};
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, fchmod, mkdirat, openat2, statx,
 };
@@ -198,10 +199,13 @@ pub(super) async fn check_shared(source: &Path) -> Result<(), Flaw> {
     let failed = |error| Flaw::path(FIELD, &shown, &error);
     let found =
         statx(CWD, source, AtFlags::empty(), StatxFlags::MNT_ID).map_err(|it| failed(it.into()))?;
-    let mounts = tokio::fs::read("/proc/self/mountinfo").await.map_err(failed)?;
-    let (mounts, id) = (String::from_utf8_lossy(&mounts), format!("{} ", found.stx_mnt_id));
-    let mount = mounts.lines().find(|line| line.starts_with(&id));
-    if mount.is_some_and(|it| it.contains(" shared:") || it.contains(" master:")) {
+    let mounts = tokio::task::spawn_blocking(mountinfo::read).await;
+    let mounts = mounts.unwrap_or_else(|error| Err(error.into())).map_err(failed)?;
+    let mount = mounts.iter().find(|mount| u64::try_from(mount.mnt_id) == Ok(found.stx_mnt_id));
+    let propagates = |field: &MountOptFields| {
+        matches!(field, MountOptFields::Shared(_) | MountOptFields::Master(_))
+    };
+    if mount.is_some_and(|mount| mount.opt_fields.iter().any(propagates)) {
         return Ok(());
     }
     Err(Flaw::new(FIELD, format!("{shown} is on a private mount, so rslave has no effect"))
