@@ -266,12 +266,10 @@ impl<W: Write> Writer<W> {
 
 impl Dress {
     /// Mode, user, group and time.
-    fn of(self, stat: &Stat, kind: u8) -> (u64, u64, u64, i64) {
+    fn of(self, stat: &Stat, kind: u8) -> (u32, u64, u64, i64) {
         let mode = stat.st_mode & 0o7777;
         match self {
-            Self::Own => {
-                (u64::from(mode), u64::from(stat.st_uid), u64::from(stat.st_gid), stat.st_mtime)
-            }
+            Self::Own => (mode, u64::from(stat.st_uid), u64::from(stat.st_gid), stat.st_mtime),
             Self::Plain if kind == b'2' => (0o777, 0, 0, 0),
             Self::Plain if kind == b'5' || mode & 0o111 != 0 => (0o755, 0, 0, 0),
             Self::Plain => (0o644, 0, 0, 0),
@@ -354,7 +352,7 @@ fn record(key: &str, value: &[u8]) -> Vec<u8> {
 #[allow(clippy::too_many_arguments, reason = "these are the fields of the header")]
 fn block(
     name: &[u8],
-    mode: u64,
+    mode: u32,
     uid: u64,
     gid: u64,
     size: u64,
@@ -362,36 +360,41 @@ fn block(
     kind: u8,
     link: &[u8],
 ) -> [u8; BLOCK] {
-    let mut block = [0; BLOCK];
-    let mut put = |at: usize, bytes: &[u8]| {
-        let slots = block.iter_mut().skip(at);
-        slots.zip(bytes).for_each(|(slot, byte)| *slot = *byte);
-    };
-    let cut = |bytes: &[u8]| bytes.get(..bytes.len().min(100)).unwrap_or_default().to_vec();
-    let octal = |value: u64, most: u64, digits: usize| {
-        // What does not fit is in a pax record.
-        let value = if value <= most { value } else { 0 };
-        format!("{value:0digits$o}\0").into_bytes()
-    };
-    put(0, &cut(name));
-    put(100, &octal(mode, ID_MAX, 7));
-    put(108, &octal(uid, ID_MAX, 7));
-    put(116, &octal(gid, ID_MAX, 7));
-    put(124, &octal(size, SIZE_MAX, 11));
-    put(136, &octal(seconds, SIZE_MAX, 11));
-    put(148, b"        ");
-    put(156, &[kind]);
-    put(157, &cut(link));
-    put(257, b"ustar\x0000");
-    let sum: u64 = block.iter().map(|byte| u64::from(*byte)).sum();
-    let text = format!("{sum:06o}\0 ");
-    block.iter_mut().skip(148).zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
-    block
+    // What does not fit is in a pax record.
+    let fitting = |value: u64, most: u64| if value <= most { value } else { 0 };
+    let mut header = tar::Header::new_ustar();
+    header.set_mode(mode);
+    header.set_uid(fitting(uid, ID_MAX));
+    header.set_gid(fitting(gid, ID_MAX));
+    header.set_size(fitting(size, SIZE_MAX));
+    header.set_mtime(fitting(seconds, SIZE_MAX));
+    header.set_entry_type(tar::EntryType::new(kind));
+    // The setters for paths would normalize them, and refuse long ones.
+    let fields = header.as_old_mut();
+    fields.name.iter_mut().zip(name).for_each(|(slot, byte)| *slot = *byte);
+    fields.linkname.iter_mut().zip(link).for_each(|(slot, byte)| *slot = *byte);
+    header.set_cksum();
+    // Six digits, a NUL and a space. The digests of shipped files depend on these exact bytes.
+    let checksum = &mut header.as_old_mut().cksum;
+    checksum[0] = b' ';
+    checksum.rotate_left(1);
+    *header.as_bytes()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_header_keeps_its_exact_bytes() {
+        let mut expected = [0; BLOCK];
+        expected[..3].copy_from_slice(b"./a");
+        let numbers =
+            ["0000644", "0000000", "0000000", "00000000005", "00000000000", "006240", " 0"];
+        expected[100..157].copy_from_slice(numbers.join("\0").as_bytes());
+        expected[257..265].copy_from_slice(b"ustar\x0000");
+        assert_eq!(timeless("./a", Some(5)), expected);
+    }
 
     #[test]
     fn a_records_length_counts_itself() {

@@ -8,16 +8,9 @@
 
 use std::io::{self, Read};
 
+use tar::{EntryType, Header};
+
 const BLOCK: usize = 512;
-
-/// The largest size that a plain header can say.
-const SIZE_MAX: u64 = 0o777_7777_7777;
-
-/// Where a header says what, and how long that is.
-const NAME: (usize, usize) = (0, 100);
-const SIZE: (usize, usize) = (124, 12);
-const SUM: (usize, usize) = (148, 8);
-const KIND: usize = 156;
 
 /// What an archive that ends here ends with.
 pub(in crate::cli) const END: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
@@ -39,22 +32,15 @@ pub(in crate::cli) enum NoEntry {
 
 /// Header, content and padding of a file that is nobody's and was made at no time.
 pub(in crate::cli) fn written(name: &str, content: &[u8]) -> Vec<u8> {
-    let size = u64::try_from(content.len()).unwrap_or(u64::MAX).min(SIZE_MAX);
-    let mut block = [0; BLOCK];
-    let mut put = |at: usize, bytes: &[u8]| {
-        block.iter_mut().skip(at).zip(bytes).for_each(|(slot, byte)| *slot = *byte);
-    };
-    put(NAME.0, name.as_bytes());
-    put(100, b"0000600\x000000000\x000000000\x00");
-    put(SIZE.0, format!("{size:011o}\0").as_bytes());
-    put(136, b"00000000000\x00");
-    put(KIND, b"0");
-    put(257, b"ustar\x0000");
-    let sum = sum(&block);
-    let mut entry = block.to_vec();
-    let text = format!("{sum:06o}\0 ");
-    entry.iter_mut().skip(SUM.0).zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
-    entry.extend_from_slice(content);
+    let mut header = Header::new_ustar();
+    header.as_old_mut().name.iter_mut().zip(name.bytes()).for_each(|(slot, byte)| *slot = byte);
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(content.len() as u64);
+    header.set_cksum();
+    let mut entry = [header.as_bytes().as_slice(), content].concat();
     entry.resize(entry.len().next_multiple_of(BLOCK), 0);
     entry
 }
@@ -66,27 +52,28 @@ pub(in crate::cli) fn read(
     name: &str,
     most: u64,
 ) -> Result<(Vec<u8>, usize), NoEntry> {
-    let mut bytes = vec![0; BLOCK];
-    let had = fill(from, &mut bytes)?;
-    if had < BLOCK {
-        bytes.truncate(had);
-        return Err(if had == 0 { NoEntry::CutOff } else { NoEntry::Foreign(bytes) });
+    let mut bytes = Vec::new();
+    from.by_ref().take(BLOCK as u64).read_to_end(&mut bytes).map_err(NoEntry::Io)?;
+    if bytes.len() < BLOCK {
+        return Err(if bytes.is_empty() { NoEntry::CutOff } else { NoEntry::Foreign(bytes) });
     }
-    let Some(size) = size_of(&bytes) else { return Err(NoEntry::Foreign(bytes)) };
-    let found = text(&bytes, NAME);
-    let is_file = matches!(bytes.get(KIND), Some(b'0' | 0));
-    if found != name.as_bytes() || !is_file {
-        return Err(NoEntry::Other(String::from_utf8_lossy(found).into_owned()));
+    let header = Header::from_byte_slice(&bytes).clone();
+    let Some(size) = size_of(&header) else { return Err(NoEntry::Foreign(bytes)) };
+    let found = header.path_bytes();
+    if *found != *name.as_bytes() || !header.entry_type().is_file() {
+        return Err(NoEntry::Other(String::from_utf8_lossy(&found).into_owned()));
     }
     if size > most {
         return Err(NoEntry::Long(size));
     }
     let size = usize::try_from(size).map_err(|_beyond| NoEntry::Long(size))?;
     bytes.resize((BLOCK + size).next_multiple_of(BLOCK), 0);
-    let rest = bytes.get_mut(BLOCK..).unwrap_or_default();
-    if fill(from, rest)? < rest.len() {
-        return Err(NoEntry::CutOff);
-    }
+    from.read_exact(bytes.get_mut(BLOCK..).unwrap_or_default()).map_err(|error| {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => NoEntry::CutOff,
+            _ => NoEntry::Io(error),
+        }
+    })?;
     Ok((bytes, BLOCK + size))
 }
 
@@ -95,41 +82,12 @@ pub(in crate::cli) fn content((bytes, end): &(Vec<u8>, usize)) -> &[u8] {
     bytes.get(BLOCK..*end).unwrap_or_default()
 }
 
-/// Reads as much as there is, up to all of it.
-fn fill(from: &mut impl Read, into: &mut [u8]) -> Result<usize, NoEntry> {
-    let mut had = 0;
-    while let Some(rest) = into.get_mut(had..).filter(|rest| !rest.is_empty()) {
-        match from.read(rest) {
-            Ok(0) => break,
-            Ok(read) => had += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(NoEntry::Io(error)),
-        }
-    }
-    Ok(had)
-}
-
-/// The size in a header; none if it is no header.
-fn size_of(block: &[u8]) -> Option<u64> {
-    let said = octal(text(block, SUM))?;
-    (said == sum(block)).then(|| octal(text(block, SIZE)))?
-}
-
-/// As every reader sums up: the sum's own place counts as spaces.
-fn sum(block: &[u8]) -> u64 {
-    let byte = |(at, byte): (usize, &u8)| {
-        if (SUM.0..SUM.0 + SUM.1).contains(&at) { u64::from(b' ') } else { u64::from(*byte) }
-    };
-    block.iter().enumerate().map(byte).sum()
-}
-
-fn text(block: &[u8], (at, length): (usize, usize)) -> &[u8] {
-    let field = block.get(at..at + length).unwrap_or_default();
-    field.split(|byte| *byte == 0).next().unwrap_or_default()
-}
-
-fn octal(field: &[u8]) -> Option<u64> {
-    u64::from_str_radix(std::str::from_utf8(field).ok()?.trim(), 8).ok()
+/// The size in a header; none if its checksum is wrong.
+fn size_of(header: &Header) -> Option<u64> {
+    let mut summed = header.clone();
+    summed.set_cksum();
+    let is_intact = header.cksum().ok()? == summed.cksum().ok()?;
+    header.entry_size().ok().filter(|_| is_intact)
 }
 
 #[cfg(test)]
