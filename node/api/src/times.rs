@@ -76,26 +76,10 @@ pub fn age(now: WallTime, then: WallTime) -> String {
     show(now.0.saturating_sub(then.0) / 1000)
 }
 
-/// A point in time as RFC 3339 in UTC, to the millisecond.
+/// A point in time as RFC 3339 in UTC, to the millisecond. The year is at most 9999.
 pub fn timestamp(at: WallTime) -> String {
-    let (days, in_day) = (at.0 / 86_400_000, at.0 % 86_400_000);
-    let (year, month, day) = civil(days);
-    let (hour, minute) = (in_day / 3_600_000, in_day / 60_000 % 60);
-    let (second, milli) = (in_day / 1000 % 60, in_day % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
-}
-
-/// The Gregorian date of a day counted from 1970: years are taken to begin in
-/// March, so that a leap day is the last of its year (Hinnant's algorithm).
-fn civil(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+    let millis = i64::try_from(at.0).unwrap_or(i64::MAX);
+    format!("{:.3}", jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX))
 }
 
 /// Nanoseconds since 1970, from a date or time, Unix seconds, or a duration before `now`.
