@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use gossip_core::description::Drain;
 use serde_json::{Value, json};
 use starling_api::Description;
+use starling_api::frameworks::docker::translate::set_fields;
 use starling_api::query::NodesQuery;
 
 use super::{
@@ -105,10 +106,7 @@ async fn info(call: &Call) -> Reply {
 /// The cluster exists already, so scripts that begin with `docker swarm init` can go on.
 fn initialize(call: &Call) -> Reply {
     let harmless = ["ListenAddr", "AdvertiseAddr", "SubnetSize"];
-    match super::translate::set_fields(&call.json()?)
-        .iter()
-        .find(|it| !harmless.contains(&it.as_str()))
-    {
+    match set_fields(&call.json()?).iter().find(|it| !harmless.contains(&it.as_str())) {
         Some(field) => {
             Err(Refusal::unsupported(field, "the cluster exists already, and has no such setting"))
         }
