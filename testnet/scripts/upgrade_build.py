@@ -29,7 +29,8 @@ def build_commit(commit: str) -> Path:
         run("git", "archive", "--output", archive, commit, cwd=REPOSITORY)
         run("tar", "-xf", archive, "-C", source)
         cargo = ["cargo", "build", "--locked", "-p", "starling", "--bin", "starling"]
-        run(*cargo, "--target-dir", target, cwd=source, timeout=BUILD_TIMEOUT)
+        env = {"STARLING_BUILD_COMMIT": commit[:8]}
+        run(*cargo, "--target-dir", target, cwd=source, env=env, timeout=BUILD_TIMEOUT)
         (target / "debug/starling").rename(binary)
 
     return cached("starling", commit, build)

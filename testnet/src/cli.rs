@@ -163,9 +163,6 @@ pub(crate) enum Command {
     /// Test the package in an x86-64 or arm64 Debian guest
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet host --firewall ufw")]
     Host(Script),
-    /// Upgrade a cluster node by node from an earlier commit
-    #[command(disable_help_flag = true, after_help = "Example:\n  testnet upgrade --from f015c8c")]
-    Upgrade(Script),
     /// Check the API against its OpenAPI document with schemathesis
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet openapi")]
     Openapi(Script),
@@ -178,8 +175,11 @@ pub(crate) enum Command {
     /// Destroy the shop's database host, then all hosts, and count the orders
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet survive")]
     Survive(Script),
-    /// Test `starling upgrade` under load, with bad releases and through faults
-    #[command(disable_help_flag = true, after_help = "Example:\n  testnet self-upgrade trials")]
+    /// Test `starling upgrade` under load, with bad releases, through faults, or from a release
+    #[command(
+        disable_help_flag = true,
+        after_help = "Examples:\n  testnet self-upgrade trials\n  testnet self-upgrade --from 6799d1ba"
+    )]
     SelfUpgrade(Script),
     /// Test Compose projects with --copies: failover, conversion, edits and imports from Docker
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet projects wordpress")]
@@ -202,12 +202,6 @@ pub(crate) enum Command {
         after_help = "Example:\n  testnet degraded --faults 200 --seed 1"
     )]
     Degraded(Script),
-    /// Upgrade the nodes of a replicated volume from an earlier release, under writes
-    #[command(
-        disable_help_flag = true,
-        after_help = "Example:\n  testnet upgrade-mirror --old ./starling-0.2.0"
-    )]
-    UpgradeMirror(Script),
     /// Test replicated volumes on hosts that lose power
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet replication failover")]
     Replication(Script),

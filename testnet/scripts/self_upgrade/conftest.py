@@ -6,9 +6,14 @@ import pytest
 
 from ..cluster import Cluster, Setup, load_busybox
 from ..common import Failure, expect, image_archive, scratch_dir
+from ..common.checks import executable
 from ..common.hosts import Host
 from .releases import Releases
 from .steps import install
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--previous", type=executable, metavar="BINARY", help="an earlier release")
 
 
 @pytest.fixture(scope="package")
@@ -18,10 +23,16 @@ def releases(starling: Path) -> Iterator[Releases]:
 
 
 @pytest.fixture
-def cluster_setup(releases: Releases) -> Setup:
+def first_program(releases: Releases) -> Path:
+    """What the hosts have installed when they form the cluster."""
+    return releases.program(releases.old)
+
+
+@pytest.fixture
+def cluster_setup(releases: Releases, first_program: Path) -> Setup:
     def with_own_program(_: Path, scratch: Path, number: int, disk_bytes: int) -> Host:
         host = Host(scratch / f"n{number}/starling", scratch, number, disk_bytes)
-        install(host, releases.program(releases.old))
+        install(host, first_program)
         return host
 
     def prepare(cluster: Cluster) -> None:

@@ -33,6 +33,13 @@ def install(host: Host, program: Path) -> None:
     host.binary.hardlink_to(program)
 
 
+def upgrade_by_hand(host: Host, program: Path) -> None:
+    install(host, program)
+    host.cli("down")
+    host.up()
+    expect("the agent runs the new program", runs(host, agent_pid(host), program), True)
+
+
 def upgrade(host: Host, *args: Arg) -> Json:
     return dict(json.loads(host.cli(*UPGRADE, *args, "--json", timeout=UPGRADE_TIMEOUT).stdout))
 
@@ -64,6 +71,10 @@ def agent_pid(host: Host) -> str:
 def executable(host: Host, pid: str) -> str:
     """Return the device and inode of the file that a process runs."""
     return run("stat", "-Lc", "%d:%i", host.path(Path("/proc", pid, "exe"))).stdout
+
+
+def runs(host: Host, pid: str, program: Path) -> bool:
+    return executable(host, pid) == run("stat", "-c", "%d:%i", program).stdout
 
 
 def old_processes(host: Host, names: str = DAEMONS) -> list[str]:

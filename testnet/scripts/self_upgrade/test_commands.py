@@ -20,11 +20,11 @@ from .steps import (
     expect_no_old_daemons,
     expect_working,
     idle_pids,
-    install,
     old_processes,
     progress,
     start_idle,
     upgrade,
+    upgrade_by_hand,
     wait_for_state,
     wait_for_trial,
 )
@@ -233,9 +233,7 @@ def test_upgrade_by_hand(cluster, releases):
     served = serve(volume, n2)
     task = served.task(n2)
     for host in hosts:
-        install(host, releases.program(releases.new))
-        host.cli("down")
-        host.up()
+        upgrade_by_hand(host, releases.program(releases.new))
         volume.wait_healthy(n2)
 
     def listed():

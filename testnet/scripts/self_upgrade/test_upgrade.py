@@ -9,7 +9,7 @@ from ..network.floating import only_holder
 from ..operations.receivers import recorder
 from ..operations.steps import wait_for_problem
 from ..release.signing import sign, throwaway_key
-from ..replication.databases import Sqlite, clients
+from ..replication.databases import clients
 from ..volumes.steps import expect_error
 from .releases import ARCHIVE, CRASH
 from .steps import (
@@ -29,19 +29,10 @@ from .steps import (
     upgrade,
     wait_for_state,
 )
-from .traffic import downloading, pauses, requesting, start_web
+from .traffic import CountingSqlite, downloading, pauses, requesting, start_web, web_pids
 
 pytestmark = pytest.mark.fresh_cluster
 SUPERVISOR = "starling-superv"
-
-
-class CountingSqlite(Sqlite):
-    """Appends a line to /data/starts each time it starts."""
-
-    def arguments(self):
-        image, *server = super().arguments()
-        script = 'echo started >>/data/starts; sync /data/starts; exec "$@"'
-        return ["--init", image, "sh", "-c", script, "sh", *server]
 
 
 def test_three_nodes_under_load(cluster, releases, capsys):
@@ -52,11 +43,7 @@ def test_three_nodes_under_load(cluster, releases, capsys):
     database = CountingSqlite(cluster)
     database.start(n2, 2)
     targets = start_web(cluster)
-
-    def web_pids():
-        return [pids(host, "--full", "^python3 .*/download") for host in hosts]
-
-    web, holder = web_pids(), only_holder(hosts)
+    web, holder = web_pids(cluster), only_holder(hosts)
     assert all(web)
     # The database must restart in place, although its node would decline it as new work.
     n1.cli("node", "cordon", n2.name)
@@ -74,7 +61,7 @@ def test_three_nodes_under_load(cluster, releases, capsys):
     assert failures == []
     assert [task["node_name"] for task in n1.items("ps", "-a", database.name)] == [n2.name]
     n1.cli("node", "uncordon", n2.name)
-    assert web_pids() == web
+    assert web_pids(cluster) == web
     assert n1.cli("exec", database.name, "cat", "/data/starts").stdout.split() == ["started"] * 2
     expect_build(hosts, releases.new)
 

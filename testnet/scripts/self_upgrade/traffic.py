@@ -1,4 +1,4 @@
-"""A stateless web service, and clients that never repeat a request."""
+"""A stateless web service, a database, and clients that never repeat a request."""
 
 import threading
 import time
@@ -12,14 +12,23 @@ from pathlib import Path
 from ..cluster import Cluster
 from ..common import Failure, expect, image_name, wait_until
 from ..network.floating import ADDRESS, only_holder
-from ..replication.databases import Database
+from ..replication.databases import Database, Sqlite
 from ..volumes.steps import RUN
-from .steps import TIMEOUT, eventually
+from .steps import TIMEOUT, eventually, pids
 
 HOST = "web.test"
 INGRESS_PORT = 8080
 REPLY_TIMEOUT = 60
 REQUEST_INTERVAL = 0.1
+
+
+class CountingSqlite(Sqlite):
+    """Appends a line to /data/starts each time it starts."""
+
+    def arguments(self) -> list[str]:
+        image, *server = super().arguments()
+        script = 'echo started >>/data/starts; sync /data/starts; exec "$@"'
+        return ["--init", image, "sh", "-c", script, "sh", *server]
 
 
 def start_web(cluster: Cluster) -> list[str]:
@@ -37,6 +46,10 @@ def start_web(cluster: Cluster) -> list[str]:
     for target in targets:
         wait_until(f"{target} to answer", partial(_answers, target), TIMEOUT)
     return targets
+
+
+def web_pids(cluster: Cluster) -> list[list[str]]:
+    return [pids(host, "--full", "^python3 .*/download") for host in cluster.hosts]
 
 
 def _answers(target: str) -> bool:
@@ -92,10 +105,13 @@ def downloading(cluster: Cluster) -> Iterator[None]:
         response = connection.getresponse()
         expect("first line", response.readline(), b"0\n")
         yield
-        for task in cluster.first.listed("tasks", job="web"):
-            cluster.first.cli("exec", task["task"], "touch", "/tmp/finish")
+        tasks = [task["task"] for task in cluster.first.listed("tasks", job="web")]
+        for task in tasks:
+            cluster.first.cli("exec", task, "touch", "/tmp/finish")
         lines = response.read().decode().split()
         expect("download", lines, [*map(str, range(1, len(lines))), "end"])
+    for task in tasks:
+        cluster.first.cli("exec", task, "rm", "/tmp/finish")
 
 
 @contextmanager

@@ -1,31 +1,22 @@
-"""Upgrade the nodes of replicated volumes while PostgreSQL and SQLite commit rows.
+"""Upgrades the nodes of replicated volumes while PostgreSQL and SQLite commit rows.
 
 Each version serves as the primary of the other, and power cuts interrupt the new daemon's first
 start and resync. After each stage the volumes must have every row, be healthy and pass `verify`.
 """
 
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
-from ..cluster import Cluster, start_cluster
-from ..common import Failure, Report, argument_parser, expect, run_main, wait_until
-from ..common.checks import executable
+from ..cluster import Cluster
+from ..common import expect, wait_until
 from ..common.hosts import Host, power_off_together
-from ..upgrade_build import build_commit, resolve_commit
-from .chaos import SETUP, check_at_end, recover, report_failure
-from .databases import Database, Postgres, Sqlite, clients
-from .disks import Canary
-from .faults import RESYNC_RATE, wait_for_resync, write_ballast
-from .steps import TIMEOUT, mirror_pids
-
-
-def _host_with_own_binary(binary: Path, scratch: Path, number: int, disk_bytes: int) -> Host:
-    host = Host(scratch / f"n{number}/starling", scratch, number, disk_bytes)
-    shutil.copy(binary, host.binary)
-    return host
+from ..replication.chaos import recover
+from ..replication.databases import Database, Postgres
+from ..replication.disks import Canary
+from ..replication.faults import RESYNC_RATE, wait_for_resync, write_ballast
+from ..replication.steps import TIMEOUT, mirror_pids
+from .steps import runs, upgrade_by_hand
 
 
 def _wait_for_installed_daemon(host: Host) -> None:
@@ -43,7 +34,7 @@ def _wait_for_installed_daemon(host: Host) -> None:
     wait_until(f"the new daemon on {host.name}", opened, TIMEOUT, interval=0.02)
 
 
-class Upgrade:
+class Mirrors:
     """The first two hosts have the copies, and the third only votes."""
 
     def __init__(self, cluster: Cluster, databases: Sequence[Database], new: Path) -> None:
@@ -59,10 +50,11 @@ class Upgrade:
 
     def old_primary_with_new_replica(self) -> None:
         n1, n2, _ = self._cluster.hosts
-        self._upgrade_agent(n2)
+        upgrade_by_hand(n2, self._new)
         _wait_for_installed_daemon(n2)
         self._interrupt_resync(n1, n2)
         self._check(n1)
+        self._expect_new_daemons(n2)
 
     def new_primary_with_old_replica(self) -> None:
         n1, n2, _ = self._cluster.hosts
@@ -71,6 +63,7 @@ class Upgrade:
         self._check(n2)
         self._interrupt_resync(n2, n1)
         self._check(n2)
+        self._expect_new_daemons(n2)
 
     def failover_to_old_replica(self) -> None:
         n1, n2, _ = self._cluster.hosts
@@ -79,12 +72,13 @@ class Upgrade:
             database.verify()
         n2.boot()
         self._check(n1)
+        self._expect_new_daemons(n2)
 
     def power_cut_in_first_start_of_primary(self) -> None:
         n1, n2, n3 = hosts = self._cluster.hosts
         # The primary keeps its old daemon until the power cut.
         for host in (n3, n1):
-            self._upgrade_agent(host)
+            upgrade_by_hand(host, self._new)
         self._check(n1)
         power_off_together(hosts)
         for host in (n3, n2, n1):
@@ -94,18 +88,18 @@ class Upgrade:
         for host in hosts:
             host.boot()
         self._check()
+        self._expect_new_daemons(n1, n2)
 
     def old_blocks_are_repaired(self) -> None:
         for canary in self._canaries:
             canary.damage(canary.volume.wait_healthy().primary)
         self._check()
 
-    def _upgrade_agent(self, host: Host) -> None:
-        staged = host.binary.with_suffix(".new")
-        shutil.copy(self._new, staged)
-        staged.rename(host.binary)
-        host.cli("down")
-        host.up()
+    def _expect_new_daemons(self, *hosts: Host) -> None:
+        """Of the hosts with copies, only these may run the new mirror daemon."""
+        for host in self._cluster.hosts[:2]:
+            found = [runs(host, pid, self._new) for pid in mirror_pids(host)]
+            expect(f"whether the daemons of {host.name} are new", set(found), {host in hosts})
 
     def _interrupt_resync(self, primary: Host, replica: Host) -> None:
         replica.power_off()
@@ -129,42 +123,10 @@ class Upgrade:
 
 
 STAGES = [
-    Upgrade.old_version,
-    Upgrade.old_primary_with_new_replica,
-    Upgrade.new_primary_with_old_replica,
-    Upgrade.failover_to_old_replica,
-    Upgrade.power_cut_in_first_start_of_primary,
-    Upgrade.old_blocks_are_repaired,
+    Mirrors.old_version,
+    Mirrors.old_primary_with_new_replica,
+    Mirrors.new_primary_with_old_replica,
+    Mirrors.failover_to_old_replica,
+    Mirrors.power_cut_in_first_start_of_primary,
+    Mirrors.old_blocks_are_repaired,
 ]
-
-
-def main() -> int:
-    parser = argument_parser("upgrade-mirror", __doc__)
-    origin = parser.add_mutually_exclusive_group(required=True)
-    origin.add_argument("--from", dest="commit", metavar="COMMIT", help="the version to start with")
-    origin.add_argument("--old", type=executable, metavar="BINARY", help="an existing build of it")
-    parser.add_argument("--logs", type=Path, metavar="DIR", help="save the logs of a failure here")
-    args = parser.parse_args()
-    old = args.old or build_commit(resolve_commit(args.commit))
-
-    report = Report()
-    with start_cluster(old, replace(SETUP, hosts=[_host_with_own_binary] * 3)) as cluster:
-        cluster.first.cli("node", "cordon", cluster.hosts[2].name)
-        databases = [Postgres(cluster), Sqlite(cluster)]
-        for database in databases:
-            database.start(cluster.first, 2)
-        upgrade = Upgrade(cluster, databases, args.starling)
-        with clients(databases, cluster.hosts):
-            for stage in STAGES:
-                with report.test(stage.__name__.replace("_", " ")):
-                    stage(upgrade)
-                if report.failed:
-                    report_failure(cluster, args.logs)
-                    raise Failure("the remaining stages depend on the one that failed")
-        with report.test("the databases and file systems are consistent"):
-            check_at_end(cluster, databases)
-    return report.finish()
-
-
-if __name__ == "__main__":
-    run_main(main)

@@ -1,44 +1,31 @@
-"""Upgrade checks for releases that serve the Mesos and Marathon APIs."""
+"""Marathon apps that the previous release starts, and Mesos tasks between the releases."""
 
 import json
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
-from ...common import Report, expect, image_name, wait_until
-from ...upgrade_cluster import Node, wait_for_members
-from ...upgrade_features import eventually
-from ..framework import Inbox
-from ..messages import TERMINAL, acknowledgement, amount, docker, launch, task, value
-from ..wire import Json, Subscription, bearer, request
-from .client import DEFAULTS, RANDOM_ID, serving
+from ..common import expect, wait_until
+from ..common.hosts import Host
+from ..frameworks.framework import Inbox
+from ..frameworks.marathon.client import DEFAULTS, RANDOM_ID, serving
+from ..frameworks.messages import TERMINAL, acknowledgement, amount, docker, launch, task, value
+from ..frameworks.wire import Json, Subscription, bearer, request
+from ..volumes.steps import BUSYBOX
+from .steps import eventually
 
 MESOS_PORT = 5050
-# The container services publish Marathon's default port.
+# The web service publishes Marathon's default port.
 MARATHON_PORT = 8081
+LISTENERS = [f"--mesos-listen=0.0.0.0:{MESOS_PORT}", f"--marathon-listen=0.0.0.0:{MARATHON_PORT}"]
 SERVICE_PORTS = range(10000, 20001)
-CONTAINERS_BY_APP = {
-    "/fetch-process": None,
-    "/fetch-container": {"docker": {"image": image_name("store")}},
-}
+CONTAINERS_BY_APP = {"/fetch-process": None, "/fetch-container": {"docker": {"image": BUSYBOX}}}
 
 
-def has_frameworks(node: Node) -> bool:
-    return "--marathon-listen" in node.cli("up", "--help").stdout
+class Apps:
+    """The tasks fetch `uri`, which serves `content`."""
 
-
-def enable_listeners(nodes: list[Node]) -> None:
-    for node in nodes:
-        node.cli("down")
-        mesos = f"--mesos-listen={node.address}:{MESOS_PORT}"
-        node.cli("up", mesos, f"--marathon-listen={node.address}:{MARATHON_PORT}")
-    wait_for_members(nodes)
-
-
-class Frameworks:
-    """Creates its apps on the old version. Its tasks fetch `uri`, which serves `content`."""
-
-    def __init__(self, nodes: list[Node], uri: str, content: str) -> None:
+    def __init__(self, nodes: list[Host], uri: str, content: str) -> None:
         self.nodes = nodes
         self.uri = uri
         self.content = content
@@ -58,33 +45,27 @@ class Frameworks:
             self._marathon(nodes[0], "POST", "/v2/apps", app)
         self.pages = {app_id: self._pages(app_id, 1) for app_id in CONTAINERS_BY_APP}
 
-    def check_stage(self, report: Report, stage: str, upgraded: int) -> None:
-        with report.test(f"{stage}: Marathon apps keep their processes"):
-            for app_id, pages in self.pages.items():
-                expect(f"pages of {app_id}", self._pages(app_id, 1), pages)
+    def check_stage(self) -> None:
+        for app_id, pages in self.pages.items():
+            expect(f"pages of {app_id}", self._pages(app_id, 1), pages)
         first, last = self.nodes[0], self.nodes[-1]
-        age = {node: "new" if node in self.nodes[:upgraded] else "old" for node in (first, last)}
         for source, target in [(first, last), (last, first)]:
-            route = f"on {target.name} ({age[target]}) through {source.name} ({age[source]})"
-            with report.test(f"{stage}: Mesos tasks with a URI run {route}"):
-                self._check_mesos_task(source, target)
-                self._check_mesos_task(source, target, container=docker(image_name("store")))
+            self._check_mesos_task(source, target)
+            self._check_mesos_task(source, target, container=docker(BUSYBOX))
 
-    def check_upgraded(self, report: Report) -> None:
+    def check_upgraded(self) -> None:
+        """An app keeps its process when it is scaled, and still fetches after a change."""
         for app_id, before in self.pages.items():
             update = partial(self._marathon, self.nodes[0], "PUT", f"/v2/apps{app_id}")
-            with report.test(f"the old app {app_id} keeps its process when it is scaled"):
-                update({"instances": 2})
-                pages = self._pages(app_id, 2)
-                expect("the old process", [page for page in pages if page in before], before)
-                expect("files", [page.partition("\n")[2] for page in pages], [self.content] * 2)
-            with report.test(f"the old app {app_id} gets a service port"):
-                self._check_service_port(app_id)
-            with report.test(f"the old app {app_id} still fetches after its cmd is changed"):
-                update({"cmd": serving("echo changed; cat fetched")})
-                expect("pages", self._pages(app_id, 2), [f"changed\n{self.content}"] * 2)
+            update({"instances": 2})
+            pages = self._pages(app_id, 2)
+            expect("the old process", [page for page in pages if page in before], before)
+            expect("files", [page.partition("\n")[2] for page in pages], [self.content] * 2)
+            self._check_service_port(app_id)
+            update({"cmd": serving("echo changed; cat fetched")})
+            expect("pages", self._pages(app_id, 2), [f"changed\n{self.content}"] * 2)
 
-    def _marathon(self, node: Node, method: str, path: str, body: object = None) -> Any:
+    def _marathon(self, node: Host, method: str, path: str, body: object = None) -> Any:
         reply = request(f"{node.address}:{MARATHON_PORT}", method, path, body, bearer(self.token))
         return json.loads(reply.expect(f"{method} {path}", 201 if method == "POST" else 200).text)
 
@@ -101,7 +82,7 @@ class Frameworks:
         return wait_until(f"the deployment of {app_id}", served)
 
     def _check_service_port(self, app_id: str) -> None:
-        def owners(node: Node) -> set[str]:
+        def owners(node: Host) -> set[str]:
             tasks = self._marathon(node, "GET", "/v2/tasks")["tasks"]
             return {replica["appId"] for replica in tasks if replica.get("servicePorts") == [port]}
 
@@ -111,7 +92,7 @@ class Frameworks:
         for node in self.nodes:
             eventually(f"apps with port {port} at {node.name}", partial(owners, node), {app_id})
 
-    def _check_mesos_task(self, source: Node, target: Node, **fields: object) -> None:
+    def _check_mesos_task(self, source: Host, target: Host, **fields: object) -> None:
         command = {
             "value": f'test "$(cat fetched)" = "{self.content}"',
             "uris": [{"value": self.uri, "output_file": "fetched"}],
@@ -120,7 +101,7 @@ class Frameworks:
         expect(f"the final state ({status})", status["state"], "TASK_FINISHED")
 
 
-def run_mesos_task(source: Node, target: Node, token: str, info: Json) -> Json:
+def run_mesos_task(source: Host, target: Host, token: str, info: Json) -> Json:
     """Run a task on `target` for a new framework at `source`, and return its final status."""
     agent_id = value(target.json("status")["node"])
     needs = info["resources"]

@@ -1,0 +1,157 @@
+"""Upgrades from the previous release, which `--from COMMIT` builds."""
+
+from dataclasses import replace
+from functools import partial
+from itertools import permutations
+
+import pytest
+
+from ..common import apt_install, run, scratch_dir, wait_until
+from ..common.hosts import GATEWAY, wait_for_members
+from ..release.binary import Binary
+from ..replication import chaos
+from ..replication.databases import Postgres, Sqlite, clients
+from ..volumes.steps import expect_error
+from .old_apps import LISTENERS, Apps
+from .old_mirrors import STAGES, Mirrors
+from .old_project import OldProject
+from .old_services import (
+    OUTSIDE_PAGE,
+    Changes,
+    Operators,
+    Services,
+    check_heal,
+    outside_server,
+    store_image,
+)
+from .steps import (
+    eventually,
+    expect_build,
+    expect_no_old_daemons,
+    expect_working,
+    pids,
+    progress,
+    runs,
+    upgrade,
+    upgrade_by_hand,
+    wait_for_state,
+)
+from .traffic import CountingSqlite, downloading, requesting, start_web, web_pids
+
+pytestmark = [pytest.mark.fresh_cluster, pytest.mark.on_request("previous")]
+
+
+@pytest.fixture(scope="module")
+def first_program(pytestconfig):
+    if not (previous := pytestconfig.getoption("previous")):
+        raise pytest.UsageError("run these tests with `cargo testnet self-upgrade --from COMMIT`")
+    with scratch_dir() as directory:
+        run("strip", "-o", directory / "previous", previous)
+        yield directory / "previous"
+
+
+@pytest.fixture
+def cluster_setup(cluster_setup):
+    def install():
+        apt_install("busybox-static", "curl")
+        chaos.SETUP.install()
+        store_image()
+
+    return replace(cluster_setup, flags=[*cluster_setup.flags, *LISTENERS], install=install)
+
+
+def test_upgrade_undo_and_finalize_under_load(cluster, releases, first_program):
+    n1, n2, n3 = hosts = cluster.hosts
+    previous, release = Binary.read(first_program).build(), releases.good
+    cluster.cleanup.enter_context(outside_server(cluster))
+    for host in hosts:
+        host.load("python")
+    database = CountingSqlite(cluster)
+    database.start(n2, 2)
+    workloads = [Services(cluster), OldProject(cluster)]
+    targets = start_web(cluster)
+    web = web_pids(cluster)
+    assert all(web)
+
+    def change_to(build, client, argument):
+        with downloading(cluster):
+            assert upgrade(client, argument)["state"] == "complete"
+        expect_build(hosts, build)
+        expect_no_old_daemons(hosts)
+        database.verify()
+        for workload in workloads:
+            workload.check_stage()
+        expect_working(cluster)
+
+    with clients([database], hosts), requesting(targets) as failures:
+        database.wait_for_commit()
+        change_to(releases.new, n1, release)
+        change_to(previous, n3, "--undo")
+        change_to(releases.new, n2, release)
+        wait_for_state(hosts, "complete")
+        assert n1.json("upgrade", "--finalize")["state"] == "finalized"
+        eventually("steps", lambda: [progress(host)["step"] for host in hosts], ["finalized"] * 3)
+        expect_error(n1, "upgrade_state", "upgrade", "--undo")
+        database.verify()
+        database.check_integrity(database.wait_for_commit())
+    assert failures == []
+    assert web_pids(cluster) == web
+    # Each of the three handovers restarts it once.
+    assert n1.cli("exec", database.name, "cat", "/data/starts").stdout.split() == ["started"] * 4
+    for workload in workloads:
+        workload.check_stage()
+
+    # The installed program is still the previous release.
+    n3.power_off()
+    n3.boot()
+    expect_build(hosts, releases.new)
+    expect_working(cluster)
+
+
+def test_mixed_cluster(cluster, releases):
+    """The checks also run before the first upgrade, as a control."""
+    hosts, program = cluster.hosts, releases.program(releases.new)
+    cluster.cleanup.enter_context(outside_server(cluster))
+    apps = Apps(hosts, f"http://{GATEWAY}/index.html", OUTSIDE_PAGE)
+    workloads = [Services(cluster), OldProject(cluster), apps]
+    changes, operators = Changes(cluster), Operators(cluster)
+
+    def network_daemons(host):
+        return [runs(host, pid, program) for pid in pids(host, "--exact", "starling-net")]
+
+    def with_new_commit(observer):
+        nodes = [observer.read(f"nodes/{host.name}") for host in hosts]
+        return [node.get("commit") == releases.new.commit for node in nodes]
+
+    for count in range(len(hosts) + 1):
+        print(f"{count} nodes upgraded")
+        new, old = hosts[:count], hosts[count:]
+        if new:
+            upgrade_by_hand(new[-1], program)
+            wait_for_members(hosts)
+            wait_until("one new daemon", lambda new=new: network_daemons(new[-1]) == [True], 20)
+            eventually(
+                "commits", partial(with_new_commit, new[-1]), [host in new for host in hosts]
+            )
+        changes.check_stage(new, old)
+        for workload in workloads:
+            workload.check_stage()
+        if len(old) == 1:
+            for original, other in permutations(hosts[-2:]):
+                check_heal(hosts[0], original, other)
+    for workload in (*workloads, operators):
+        workload.check_upgraded()
+
+
+def test_each_version_is_the_primary_of_the_other(cluster, releases):
+    chaos.SETUP.prepare(cluster)
+    cluster.first.cli("node", "cordon", cluster.hosts[2].name)
+    databases = [Postgres(cluster), Sqlite(cluster)]
+    for database in databases:
+        database.start(cluster.first, 2)
+    mirrors = Mirrors(cluster, databases, releases.program(releases.new))
+    with clients(databases, cluster.hosts):
+        for stage in STAGES:
+            print(stage.__name__)
+            stage(mirrors)
+    chaos.check_at_end(cluster, databases)
