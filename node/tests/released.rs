@@ -2,6 +2,7 @@
 //!
 //! `cargo testnet fixtures` wrote them, and recorded how that release reported each job. If a test
 //! here fails, fix the reader: users have such files, so the fixtures must not be regenerated.
+//! `testnet/scripts/fixtures` opens the clusters with replicated volumes.
 
 mod front_ends;
 

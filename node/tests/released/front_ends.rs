@@ -1,4 +1,4 @@
-//! The fixtures of 16738fd4, which also hold the objects of every front end.
+//! The fixtures since 16738fd4, which also hold the objects of every front end.
 //!
 //! The node's settings name fixed ports, so each test has its own network namespace.
 
@@ -18,7 +18,32 @@ use crate::support::image::{possible, text};
 use crate::support::spaces::{Spaces, skipped};
 use crate::support::{Host, Told, until};
 
-const RELEASE: Release = Release("16738fd4");
+/// Declares a module with the tests of one release.
+macro_rules! release_tests {
+    ($module:ident, $commit:literal) => {
+        mod $module {
+            const RELEASE: super::Release = super::Release($commit);
+
+            #[test]
+            fn a_data_directory_keeps_the_objects_and_data_of_every_front_end() {
+                super::open_data_directory(RELEASE);
+            }
+
+            #[test]
+            fn a_backup_restores_the_objects_of_every_front_end() {
+                super::restore_backup(RELEASE);
+            }
+
+            #[test]
+            fn a_bundle_runs_with_the_secrets_and_configs_of_a_new_cluster() {
+                super::import_bundle(RELEASE);
+            }
+        }
+    };
+}
+
+release_tests!(of_16738fd4, "16738fd4");
+release_tests!(of_6799d1ba, "6799d1ba");
 
 /// The file from which the release deployed the project `shop`.
 const SHOP: &str = "
@@ -57,15 +82,14 @@ struct Recorded {
     answer: Value,
 }
 
-#[test]
-fn a_data_directory_keeps_the_objects_and_data_of_every_front_end() {
-    with_isolated_host("released-data", NODE, |host| {
-        RELEASE.unpack_data(host);
+fn open_data_directory(release: Release) {
+    with_isolated_host(release, "released-data", NODE, |host| {
+        release.unpack_data(host);
         start_agent(host);
-        assert_cluster_state(RELEASE, host, &[]);
-        assert_objects(host);
+        assert_cluster_state(release, host, &[]);
+        assert_objects(release, host);
         assert_local_data(host);
-        assert_docker_files(host);
+        assert_docker_files(release, host);
         assert_service_files(host);
         assert_volumes(host);
         reapply_services(host);
@@ -73,23 +97,21 @@ fn a_data_directory_keeps_the_objects_and_data_of_every_front_end() {
     });
 }
 
-#[test]
-fn a_backup_restores_the_objects_of_every_front_end() {
-    with_isolated_host("released-backup", NODE, |host| {
-        host.run(&["restore", text(&RELEASE.decompress(host, "backup.tar"))]).ok();
+fn restore_backup(release: Release) {
+    with_isolated_host(release, "released-backup", NODE, |host| {
+        host.run(&["restore", text(&release.decompress(host, "backup.tar"))]).ok();
         start_agent(host);
         // A backup holds no images, and Docker's answers include the image's settings.
-        let bundle = RELEASE.decompress(host, "jobs.bundle");
+        let bundle = release.decompress(host, "jobs.bundle");
         host.run(&["bundle", "import", "--images-only", text(&bundle)]).ok();
         // It holds no volumes either, so this service cannot run.
-        assert_cluster_state(RELEASE, host, &["container"]);
-        assert_objects(host);
+        assert_cluster_state(release, host, &["container"]);
+        assert_objects(release, host);
     });
 }
 
-#[test]
-fn a_bundle_runs_with_the_secrets_and_configs_of_a_new_cluster() {
-    with_isolated_host("released-bundle", "importer", |host| {
+fn import_bundle(release: Release) {
+    with_isolated_host(release, "released-bundle", "importer", |host| {
         start_agent(host);
         let file = host.data().with_file_name("value");
         for (kind, name) in [("secret", "password"), ("config", "motd")] {
@@ -97,17 +119,17 @@ fn a_bundle_runs_with_the_secrets_and_configs_of_a_new_cluster() {
             host.run(&[kind, "create", name, text(&file)]).ok();
         }
         host.line("network create backend").ok();
-        host.run(&["bundle", "import", text(&RELEASE.decompress(host, "jobs.bundle"))]).ok();
-        assert_bundled_jobs(RELEASE, host);
+        host.run(&["bundle", "import", text(&release.decompress(host, "jobs.bundle"))]).ok();
+        assert_bundled_jobs(release, host);
         assert_eq!(cat(host, "vault.1", "/run/secrets/password /motd"), "new secret\nnew config\n");
     });
 }
 
-fn with_isolated_host(tag: &str, name: &str, test: impl FnOnce(&Host) + Send) {
+fn with_isolated_host(release: Release, tag: &str, name: &str, test: impl FnOnce(&Host) + Send) {
     if !possible() {
         return;
     }
-    match Spaces::make(tag, &["host"]) {
+    match Spaces::make(&format!("{tag}-{}", release.0), &["host"]) {
         Ok(spaces) => spaces.within("host", || {
             let host = Host::new(name);
             test(&host);
@@ -128,19 +150,19 @@ fn docker_socket(host: &Host) -> PathBuf {
 }
 
 /// Checks what needs no volume.
-fn assert_objects(host: &Host) {
-    for line in RELEASE.json_lines("answers.jsonl") {
-        assert_answer(host, serde_json::from_value(line).expect("a recorded answer"));
+fn assert_objects(release: Release, host: &Host) {
+    for line in release.json_lines("answers.jsonl") {
+        assert_answer(release, host, serde_json::from_value(line).expect("a recorded answer"));
     }
-    assert_tokens(host);
+    assert_tokens(release, host);
     assert_secret_values(host);
     assert_eq!(exec(host, &["tools_clock.1", "printenv", "ORIGIN"]), "marathon\n");
-    assert_reservation(host);
+    assert_reservation(release, host);
 }
 
-fn assert_answer(host: &Host, recorded: Recorded) {
+fn assert_answer(release: Release, host: &Host, recorded: Recorded) {
     let Recorded { api, path, mut answer } = recorded;
-    let (status, body) = send(&mut curl(host, api, "admin", &path));
+    let (status, body) = send(&mut curl(release, host, api, "admin", &path));
     assert_eq!(status, 200, "{path}: {body}");
     let actual: Value = serde_json::from_str(&body).expect("JSON");
     // These lists have no order and may grow. The release omitted anonymous volumes from `Mounts`.
@@ -154,7 +176,7 @@ fn assert_answer(host: &Host, recorded: Recorded) {
     assert_contains(&actual, &answer, &path);
 }
 
-fn assert_tokens(host: &Host) {
+fn assert_tokens(release: Release, host: &Host) {
     for (token, expected) in [
         ("admin", [200, 200, 200]),
         ("viewer", [200, 200, 403]),
@@ -162,7 +184,7 @@ fn assert_tokens(host: &Host) {
         ("revoked", [401, 401, 401]),
     ] {
         let paths = ["/v1/jobs", "/v1/images", "/v1/tokens"];
-        let statuses = paths.map(|path| send(&mut curl(host, Api::Native, token, path)).0);
+        let statuses = paths.map(|path| send(&mut curl(release, host, Api::Native, token, path)).0);
         assert_eq!(statuses, expected, "{token}");
     }
 }
@@ -181,14 +203,14 @@ fn assert_secret_values(host: &Host) {
 }
 
 /// The framework subscribes with its old id, and is offered its reservation and its volume.
-fn assert_reservation(host: &Host) {
-    let framework = RELEASE.json("framework.json");
+fn assert_reservation(release: Release, host: &Host) {
+    let framework = release.json("framework.json");
     let call = json!({
         "type": "SUBSCRIBE",
         "framework_id": framework["info"]["id"],
         "subscribe": {"framework_info": framework["info"]},
     });
-    let mut scheduler = curl(host, Api::Mesos, "admin", "/api/v1/scheduler")
+    let mut scheduler = curl(release, host, Api::Mesos, "admin", "/api/v1/scheduler")
         .args(["-H", "content-type: application/json", "-d"])
         .arg(call.to_string())
         .stdout(Stdio::piped())
@@ -218,10 +240,11 @@ fn first_offer(mut events: impl BufRead) -> Value {
     }
 }
 
-fn assert_docker_files(host: &Host) {
+fn assert_docker_files(release: Release, host: &Host) {
     for name in ["d-stopped", "d-created"] {
         let path = format!("/containers/{name}/start");
-        let (status, body) = send(curl(host, Api::Docker, "admin", &path).args(["-X", "POST"]));
+        let (status, body) =
+            send(curl(release, host, Api::Docker, "admin", &path).args(["-X", "POST"]));
         assert_eq!(status, 204, "{path}: {body}");
     }
     for name in ["d-running", "d-stopped"] {
@@ -305,8 +328,8 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// Prepares a request with the release's token of this name.
-fn curl(host: &Host, api: Api, token: &str, path: &str) -> Command {
-    let tokens = RELEASE.json("tokens.json");
+fn curl(release: Release, host: &Host, api: Api, token: &str, path: &str) -> Command {
+    let tokens = release.json("tokens.json");
     let mut command = Command::new("curl");
     command.args(["-ksSN", "--noproxy", "*", "--max-time", "60"]);
     command.args(["--oauth2-bearer", tokens[token].as_str().expect("a token")]);
