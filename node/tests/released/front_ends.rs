@@ -43,6 +43,7 @@ macro_rules! release_tests {
 }
 
 release_tests!(of_16738fd4, "16738fd4");
+release_tests!(of_1ab78a3a, "1ab78a3a");
 release_tests!(of_6799d1ba, "6799d1ba");
 
 /// The file from which the release deployed the project `shop`.
