@@ -93,8 +93,11 @@ fn open_data_directory(release: Release) {
         assert_docker_files(release, host);
         assert_service_files(host);
         assert_volumes(host);
-        reapply_services(host);
-        assert_service_files(host);
+        // Later releases stored their jobs in today's form.
+        if release.0 == "16738fd4" {
+            reapply_services(release, host);
+            assert_service_files(host);
+        }
     });
 }
 
@@ -273,7 +276,7 @@ fn assert_service_files(host: &Host) {
 }
 
 /// Replaces the tasks of the release's Compose service and Deployment with today's translation.
-fn reapply_services(host: &Host) {
+fn reapply_services(release: Release, host: &Host) {
     let specs =
         || ["shop-web", "wiki"].map(|job| host.read(&format!("jobs/{job}"))["spec"].clone());
     let before = specs();
@@ -290,7 +293,7 @@ fn reapply_services(host: &Host) {
     host.run(&["compose", "-f", text(&shop.join("compose.yaml")), "up", "--wait"]).ok();
 
     let path = "/apis/apps/v1/namespaces/default/deployments/wiki";
-    let mut patch = curl(host, Api::Kubernetes, "admin", path);
+    let mut patch = curl(release, host, Api::Kubernetes, "admin", path);
     patch.args(["-X", "PATCH", "-H", "content-type: application/merge-patch+json"]);
     let (status, body) = send(patch.args(["-d", r#"{"metadata":{"labels":{"applied":"again"}}}"#]));
     assert_eq!(status, 200, "{body}");
