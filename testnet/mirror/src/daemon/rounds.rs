@@ -67,6 +67,8 @@ pub(super) fn run(random: Executor, mutation: Mutation) -> Outcome<u64> {
         let host = run.any_host();
         run.snapshots.insert(host, run.cluster.disk(host).files.clone());
         match run.random.below(7) {
+            // Only about one hidden revert in eighty leaves the copies different.
+            _ if mutation.hides_reverts => run.revert()?,
             0..3 => run.storm()?,
             3 | 4 => run.damage()?,
             _ => run.revert()?,
