@@ -96,11 +96,8 @@ impl Store {
 
     /// Whether a daemon from before the previous release serves a volume. It keeps no checksums.
     pub fn has_outdated_daemon(&self) -> bool {
-        self.ids().into_iter().map(|id| self.directory(id)).any(|directory| {
-            let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-            entries.any(|entry| entry.file_name().to_string_lossy().starts_with(DEVICE))
-                && !directory.join(CHECKSUMS).exists()
-        })
+        let lacks_checksums = |id| !self.directory(id).join(CHECKSUMS).exists();
+        self.ids().into_iter().any(|id| mounts::is_mounted(self, id) && lacks_checksums(id))
     }
 
     pub fn drafts(&self) -> BTreeSet<u64> {

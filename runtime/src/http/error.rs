@@ -18,7 +18,9 @@ pub enum HttpError {
         variable: &'static str,
     },
     /// The proxy is unreachable, or refused the tunnel.
-    #[error("the proxy {proxy} failed ({cause}); to bypass it, add the host to NO_PROXY")]
+    #[error(
+        "the proxy {proxy} failed ({cause}); check its login and access rules, or add the host to NO_PROXY"
+    )]
     Proxy {
         /// Its host and port.
         proxy: String,

@@ -168,7 +168,12 @@ mod tests {
         let volume = data.path().join("run/mirrors/0000000000000001");
         std::fs::create_dir_all(&volume)?;
         assert_eq!(check("{}"), Ok(()));
-        File::create(volume.join("device-00000001"))?;
+        // A directory on another file system counts as mounted.
+        std::fs::create_dir(data.path().join("run/volumes"))?;
+        std::os::unix::fs::symlink(
+            "/proc",
+            data.path().join("run/volumes/.mirror-0000000000000001"),
+        )?;
         assert!(check("{}").is_err_and(|why| why.contains("starling upgrade --daemons")));
         assert_eq!(at_level(LEVEL), Ok(()));
         File::create(volume.join("checksums"))?;

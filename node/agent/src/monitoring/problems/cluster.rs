@@ -63,8 +63,9 @@ fn lost(core: &Core, now: Now, node: &NodeId) -> Option<Condition> {
         return None;
     }
     let name = &card.name;
+    let step = if card.is_outdated() { "upgrade it" } else { "check its power and its link" };
     let hint = format!(
-        "check its power and its link, and run `starling up` there; if it is gone for good, run \
+        "{step}, and run `starling up` there; if it is gone for good, run \
          `starling node replace {name}`, or `starling node rm {name}` to give up its data"
     );
     let silence = core.silence(node, now.moment).unwrap_or_default();
