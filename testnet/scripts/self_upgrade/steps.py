@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from ..cluster import Cluster
-from ..common import Arg, expect, run, wait_until
+from ..common import Failure, Arg, expect, run, wait_until
 from ..common.hosts import Host, wait_for_members
 from ..frameworks.wire import Json
 from ..operations.steps import on
@@ -80,7 +80,16 @@ def runs(host: Host, pid: str, program: Path) -> bool:
 def old_processes(host: Host, names: str = DAEMONS) -> list[str]:
     """Return the processes that run another file than the agent."""
     own = executable(host, agent_pid(host))
-    return [pid for pid in pids(host, "--exact", names) if executable(host, pid) != own]
+    old = []
+    for pid in pids(host, "--exact", names):
+        try:
+            if executable(host, pid) != own:
+                old.append(pid)
+        except Failure:
+            # One that has exited since it was listed runs no file.
+            if host.path(Path("/proc", pid, "exe")).exists():
+                raise
+    return old
 
 
 def wait_for_trial(host: Host, build: Build) -> str:
