@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from ..cluster import Cluster
-from ..common import Failure, Arg, expect, run, wait_until
+from ..common import Arg, Failure, expect, run, wait_until
 from ..common.hosts import Host, wait_for_members
 from ..frameworks.wire import Json
 from ..operations.steps import on
