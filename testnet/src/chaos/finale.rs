@@ -74,8 +74,11 @@ pub(super) fn residue(rig: &Rig, stage: &Stage) -> Vec<String> {
     let jobs = jobs["items"].as_array().into_iter().flatten();
     let live = jobs.filter(|job| job["state"] == "running" || job["state"] == "pending");
     let live: Vec<_> = live.filter_map(|job| job["id"].as_str()).collect();
-    if let Err(error) = rig.run(first, "stop", &live) {
-        return vec![error.to_string()];
+    // `stop` fails until the host that was just healed counts as reachable again.
+    let stop = || rig.run(first, "stop", &live).err().map(|error| error.to_string());
+    let refusals = lasting(|| stop().into_iter().collect());
+    if !refusals.is_empty() {
+        return refusals;
     }
     lasting(|| {
         let tasks = stage.processes().into_iter().map(|at| format!("{} runs", at.display()));
