@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::control::Request;
 use crate::frames::{encode, read_value, write_value};
-use crate::{Config, Plan, Status, Store};
+use crate::{Config, Plan, Presence, Status, Store};
 
 /// The daemon may be waiting for its disk.
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
@@ -69,6 +69,11 @@ impl Client {
 
     pub fn verify(&self, id: u64) -> io::Result<Status> {
         self.call(&Request::Verify(id))
+    }
+
+    /// Tells the other nodes of each volume how far this node's shutdown has come.
+    pub fn announce(&self, presence: Presence) -> io::Result<Status> {
+        self.call(&Request::Announce(presence))
     }
 
     pub fn quit(&self, hands_over: bool) -> io::Result<()> {

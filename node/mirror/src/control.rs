@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use gossip_core::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Goal, Record, Term};
+use crate::{Goal, Presence, Record, Term};
 
 /// The daemon reads this from standard input.
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,6 +60,7 @@ pub(crate) enum Request {
     /// Deletes a diverged copy.
     Discard(u64),
     Verify(u64),
+    Announce(Presence),
     Quit {
         hands_over: bool,
     },
@@ -87,6 +88,8 @@ pub struct VolumeStatus {
     /// An export without a lease holds its I/O.
     pub is_exported: bool,
     pub is_scrubbing: bool,
+    /// Its primary is another node, which has not agreed to this node's exit.
+    pub is_needed: bool,
     pub damage: gossip_core::mirror::Damage,
     /// For how many milliseconds each peer has been silent. It lacks those that were never heard.
     pub silence: BTreeMap<NodeId, u64>,

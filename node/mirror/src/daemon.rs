@@ -24,7 +24,7 @@ use self::unattended::Unattended;
 use crate::control::Request;
 use crate::frames::{read_value, write_value};
 use crate::store::or_absent;
-use crate::{Config, Export, Node, Plan, SnapshotExport, Status, Store, locked};
+use crate::{Config, Export, Node, Plan, Presence, SnapshotExport, Status, Store, locked};
 
 const REQUEST_WITHIN: Duration = Duration::from_secs(15);
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
@@ -142,6 +142,7 @@ impl Daemon {
             Request::Promote(id) => volume(id).await?.promote().await?,
             Request::Verify(id) => volume(id).await?.verify()?,
             Request::Discard(id) => self.node.discard(id).await?,
+            Request::Announce(presence) => self.node.announce(presence),
             Request::Quit { hands_over } => self.quit(hands_over),
         }
         Ok(())
@@ -164,7 +165,12 @@ impl Daemon {
         let mut waiting = self.node.open_volumes();
         let began = Instant::now();
         while hands_over && !waiting.is_empty() && began.elapsed() < HAND_OVER_WITHIN {
-            waiting.retain(|volume| volume.step_down().unwrap_or(false));
+            self.node.announce(Presence::Leaving);
+            // The new primary may need this node's vote to go on without it.
+            waiting.retain(|volume| {
+                volume.step_down().unwrap_or(false)
+                    || volume.status().is_ok_and(|own| own.is_needed)
+            });
             // The last pause lets the new record reach the new primary.
             std::thread::sleep(4 * PAUSE);
         }

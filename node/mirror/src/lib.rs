@@ -42,7 +42,7 @@ pub use self::storage::intent::reencode_intent;
 pub use self::store::{Draft, Store};
 pub use self::volume::{Volume, create_first_state};
 
-pub use mirror_core::{LEASE, PROMOTE_AFTER};
+pub use mirror_core::{LEASE, PROMOTE_AFTER, Presence};
 
 pub type Goal = mirror_core::Goal<NodeId>;
 pub type Record = mirror_core::Record<NodeId>;

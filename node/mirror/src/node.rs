@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use gossip_core::id::NodeId;
-use mirror_core::{Input, Millis};
+use mirror_core::{Input, Millis, Presence};
 use tokio::sync::Notify;
 
 use crate::frames::{Hello, receive_value, send_value};
@@ -45,6 +45,7 @@ impl Drop for Node {
 
 #[derive(Default)]
 struct Volumes {
+    presence: Presence,
     planned: BTreeSet<u64>,
     slots: BTreeMap<u64, Slot>,
 }
@@ -69,10 +70,15 @@ impl Node {
 
     async fn tick(self: Arc<Self>) {
         loop {
-            let is_hung = self.disk.is_hung();
-            self.open_volumes().iter().for_each(|volume| _ = volume.tick(is_hung));
+            let (is_hung, presence) = (self.disk.is_hung(), locked(&self.volumes).presence);
+            self.open_volumes().iter().for_each(|volume| _ = volume.tick(is_hung, presence));
             self.disk.host.sleep(TICK).await;
         }
+    }
+
+    /// The volumes pass it on at the next tick.
+    pub fn announce(&self, presence: Presence) {
+        locked(&self.volumes).presence = presence;
     }
 
     pub(crate) fn identify(&self, key: &[u8]) -> Option<NodeId> {

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use gossip_core::id::NodeId;
-use mirror_core::{Era, Input, Machine, Millis, Progress, Stored};
+use mirror_core::{Era, Input, Machine, Millis, Presence, Progress, Stored};
 use tokio::sync::{Notify, RwLock};
 
 use self::access::Writer;
@@ -173,14 +173,15 @@ impl Volume {
         })
     }
 
-    pub(crate) fn tick(&self, is_hung: bool) -> io::Result<()> {
+    pub(crate) fn tick(&self, is_hung: bool, presence: Presence) -> io::Result<()> {
         let mut state = self.state()?;
         if std::mem::replace(&mut state.voter.is_hung, is_hung) != is_hung {
             let change = if is_hung { "makes no progress" } else { "works again" };
             tracing::warn!(volume = self.name(), "the disk {change}");
         }
         state.links.values().for_each(|link| link.check_silence(self.host().now()));
-        self.drive(&mut state, Input::Tick);
+        let is_new = state.machine().presence() != presence;
+        self.drive(&mut state, if is_new { Input::Presence(presence) } else { Input::Tick });
         Ok(())
     }
 
@@ -402,7 +403,7 @@ impl Volume {
         self.drive(state, Input::Goal(goal));
     }
 
-    /// Starts to hand over to any current replica. Repeat it for as long as it returns true.
+    /// Starts to hand over to a current replica that stays up. Repeat it for as long as it returns true.
     pub(crate) fn step_down(&self) -> io::Result<bool> {
         let mut state = self.state()?;
         let Some(goal) = state.handover_goal() else { return Ok(!state.voter.is_durable()) };

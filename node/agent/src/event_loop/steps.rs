@@ -7,6 +7,7 @@
 
 mod appends;
 mod checks;
+mod exit;
 mod hearing;
 mod probes;
 mod shutdown;
@@ -26,7 +27,6 @@ use rand::Rng as _;
 use runtime::{Runtime, TaskId};
 use starling_api::types::Complaint;
 use starling_core::Core;
-use starling_core::allocation::Allocation;
 use starling_core::core::{Found, Identity, SidecarFinds};
 use starling_core::effect::{Dice, Effect, Input, Now, Reply};
 use starling_core::health::Answer;
@@ -60,12 +60,6 @@ use crate::tasks::remains::{Remains, Spare};
 
 /// How soon a full queue is tried again.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
-
-/// How long tasks get to end when the agent goes down with them, beyond the longest of their graces.
-const DRAIN_FOR: Duration = Duration::from_secs(30);
-
-/// How long open requests get to end when the agent goes down.
-const CLOSE_FOR: Duration = Duration::from_secs(2);
 
 /// How long a node that joined may wait to hear of another before it says that it is ready.
 const READY_BY: Duration = Duration::from_secs(3);
@@ -506,79 +500,8 @@ impl Running {
                 let id = self.tasks.get(&task).cloned();
                 id.map(|id| Input::Held { id, paused }).into_iter().collect()
             }
-            Question::Down(how, done) => {
-                if self.down.is_some() {
-                    self.then = Ended::Down;
-                }
-                if let Some((going, _, _)) = &self.down
-                    && *going == How::TasksStop
-                {
-                    // A drain goes on; whoever asks again is answered when it is over.
-                    self.down_too.push(done);
-                    return Vec::new();
-                }
-                let graces = self.core.allocations().values().map(Allocation::whole_grace_ms);
-                let grace = graces.max().unwrap_or(0);
-                let limit = DRAIN_FOR + Duration::from_millis(grace);
-                let until = (how == How::TasksStop).then(|| Instant::now() + limit);
-                if let Some((_, before, _)) = self.down.replace((how, done, until)) {
-                    self.down_too.push(before);
-                }
-                match how {
-                    How::TasksStay => vec![Input::Away],
-                    How::TasksStop => vec![Input::Drain],
-                }
-            }
+            Question::Down(how, done) => self.go_down(how, done),
         }
-    }
-
-    fn may_leave(&self) -> bool {
-        let Some((how, _, until)) = &self.down else { return false };
-        let late = until.is_some_and(|until| until <= Instant::now());
-        // What cannot be written is not waited for.
-        let written = self.unsent.is_empty() || self.core.room() == Room::Nothing;
-        written && (*how == How::TasksStay || self.core.is_drained() || late)
-    }
-
-    /// Closes the doors, then everything behind them.
-    async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
-        let Self { gossip, runtime, parts, work, down, down_too, socket_path, questions, .. } =
-            self;
-        drop(questions);
-        // The local door goes first, so that whoever waits for it to vanish sees it vanish.
-        if let Err(error) = std::fs::remove_file(&socket_path) {
-            tracing::debug!(%error, "the socket was gone already");
-        }
-        drop(work);
-        let tasks_stay = shutdown.is_none() && !matches!(down, Some((How::TasksStop, ..)));
-        crate::network::withdraw(
-            &parts.network,
-            shutdown.iter().flat_map(|it| it.leaving.clone()).collect(),
-        )
-        .await;
-        gossip.shut_down().await;
-        if let Some(shutdown) = shutdown {
-            shutdown.run(&runtime, self.runtime_events).await;
-        }
-        if !tasks_stay {
-            crate::volumes::mirrors::close(&parts.volumes).await;
-        }
-        // It stays as long as a task does, and is started again when it is needed.
-        crate::network::close(&parts.network, tasks_stay).await;
-        runtime.stop_keeper();
-        if let Some((_, done, _)) = down {
-            for done in down_too.into_iter().chain([done]) {
-                // Whoever asked may have left.
-                let _ = done.send(());
-            }
-        }
-        runtime.shut_down().await;
-        parts.agent.stop.cancel();
-        parts.agent.tasks.close();
-        if tokio::time::timeout(CLOSE_FOR, parts.agent.tasks.wait()).await.is_err() {
-            tracing::debug!("some requests were interrupted");
-        }
-        tracing::info!(orderly, "agent down");
     }
 }
 

@@ -9,19 +9,21 @@ mod faults;
 mod full_disk;
 mod local;
 pub(crate) mod replacement;
+pub(crate) mod shutdown;
 mod tasks;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use gossip::Transport;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
-use mirror::{Client, Config, Plan, Snapshot, Store, VolumeStatus, mounts};
+use mirror::{Client, Config, Plan, Presence, Snapshot, Store, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::effect::{Now, VolumeChange};
 use tokio::sync::watch;
@@ -54,6 +56,8 @@ pub(super) struct Mirrors {
     asked_at: watch::Sender<Option<Instant>>,
     /// Ends the passes, which may be waiting for an event loop that has stopped.
     closing: CancellationToken,
+    /// When the node began to shut down.
+    shutdown_began: OnceLock<Instant>,
     replacement: replacement::Replacement,
 }
 
@@ -92,6 +96,7 @@ impl Mirrors {
             status: watch::Sender::default(),
             asked_at: watch::Sender::default(),
             closing: agent.stop.child_token(),
+            shutdown_began: OnceLock::new(),
             replacement: replacement::Replacement::default(),
         }
     }
@@ -205,6 +210,8 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
         return Ok(());
     };
     discard_snapshots(client.store.clone()).await;
+    // The previous agent may have been killed during a shutdown.
+    shutdown::announce(client, Presence::Staying).await;
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
     loop {
         let is_active = manager
@@ -326,21 +333,4 @@ async fn pass(
         manager.mirrors.asked_at.send_replace(Some(asked_at));
     });
     Ok(is_active)
-}
-
-/// Unmounts the volumes, hands them over and stops the daemon. The tasks must have stopped.
-pub(crate) async fn close(manager: &VolumeManager) {
-    manager.mirrors.closing.cancel();
-    let Ok(client) = manager.mirrors.client.clone() else { return };
-    discard_snapshots(client.store.clone()).await;
-    for id in client.store.ids() {
-        let store = client.store.clone();
-        crate::host::systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
-        let _ended_with_the_daemon =
-            tokio::time::timeout(UNMOUNT_WITHIN, blocking(move || mounts::unmount(&store, id)))
-                .await;
-    }
-    if let Err(error) = blocking(move || client.quit(true)).await {
-        tracing::warn!(%error, "cannot stop the mirror daemon");
-    }
 }

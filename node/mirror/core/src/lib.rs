@@ -16,12 +16,14 @@
 mod consensus;
 mod lineage;
 mod machine;
+mod presence;
 mod record;
 mod tenure;
 
 pub use self::consensus::{Acceptor, Ballot, Vote};
 pub use self::lineage::{Lineage, Position};
 pub use self::machine::{Body, Effect, Input, Machine, Message, PING_EVERY, Peer, Stored};
+pub use self::presence::Presence;
 pub use self::record::{Era, Incarnation, Node, Record, Term, Version};
 pub use self::tenure::{Goal, Progress, Tenure};
 

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::{Outcome, Proposal};
+use crate::presence::loses_majority;
 use crate::{
     Acceptor, Ballot, Era, Goal, Incarnation, Lineage, Millis, Node, PROMOTE_AFTER, Position,
-    Progress, Record, Tenure, Term, Vote,
+    Presence, Progress, Record, Tenure, Term, Vote,
 };
 
 /// Pings are due at multiples of this, so those of all volumes can travel together.
@@ -75,6 +76,11 @@ pub struct Message<N: Node> {
     your_stamp: Option<(Incarnation, u64)>,
     /// Daemons of 0.2.0 send none.
     history: Option<History>,
+    /// Daemons of 0.2.0 send neither, so nobody waits for them.
+    #[serde(default)]
+    presence: Presence,
+    #[serde(default)]
+    needs_you: bool,
     pub body: Body<N>,
 }
 
@@ -118,6 +124,7 @@ pub enum Input<N: Node> {
     Force(u32),
     /// This node has left the cluster for good.
     Removed(N),
+    Presence(Presence),
 }
 
 /// They are performed in order. If `Save` fails, the machine must be dropped.
@@ -134,6 +141,9 @@ pub struct Peer {
     pub heard: Millis,
     pub incarnation: Incarnation,
     pub is_diverged: bool,
+    pub presence: Presence,
+    /// Only a primary clears it, to let this node exit.
+    needs_me: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -144,6 +154,7 @@ pub struct Machine<N: Node> {
     stored: Stored<N>,
     is_dirty: bool,
     position: Position,
+    presence: Presence,
     /// Whether the record's primary has shown its lineage.
     knows_lineage: bool,
     tenure: Option<Tenure<N>>,
@@ -176,6 +187,7 @@ impl<N: Node> Machine<N> {
             stored,
             is_dirty: false,
             position: Position::default(),
+            presence: Presence::Staying,
             knows_lineage: false,
             tenure,
             awaited,
@@ -208,6 +220,29 @@ impl<N: Node> Machine<N> {
         &self.peers
     }
 
+    pub fn presence(&self) -> Presence {
+        self.presence
+    }
+
+    /// Whether the primary is another node, which is up and has not released this one.
+    pub fn is_needed(&self, now: Millis) -> bool {
+        let primary = self.record().map(|record| record.primary).filter(|node| *node != self.me);
+        now < self.primary_heard + RECENT
+            && primary.is_some_and(|node| self.peers.get(&node).is_none_or(|peer| peer.needs_me))
+    }
+
+    fn releases(&self, now: Millis, node: N) -> bool {
+        let Some(record) = self.tenure().and(self.record()) else { return false };
+        match self.presence {
+            Presence::Staying => {
+                self.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Leaving)
+                    && !loses_majority(record, &self.recent_peers(now))
+            }
+            Presence::Closing => false,
+            Presence::Leaving => true,
+        }
+    }
+
     /// Whether this node may read and write the volume, and connect to replicas.
     pub fn may_serve(&self, now: Millis) -> bool {
         self.tenure().is_some_and(|tenure| {
@@ -233,7 +268,17 @@ impl<N: Node> Machine<N> {
         let (record, your_stamp) = (self.record()?.clone(), self.stored.stamps.get(&to).copied());
         let lineage = self.tenure().and_then(Tenure::start).map(|_| self.stored.lineage.clone());
         let history = Some(History { process: self.nonce, count: self.position.count, lineage });
-        Some(Message { incarnation, is_diverged, record, stamp, your_stamp, history, body }.into())
+        Some(Box::new(Message {
+            incarnation,
+            is_diverged,
+            record,
+            stamp,
+            your_stamp,
+            history,
+            presence: self.presence,
+            needs_you: true,
+            body,
+        }))
     }
 
     /// Whether other copies have replaced this node's, so that it can be deleted.
@@ -268,6 +313,10 @@ impl<N: Node> Machine<N> {
             }
             Input::Force(number) => self.force(now, number),
             Input::Removed(node) => _ = self.awaited.remove(&node),
+            Input::Presence(presence) => {
+                self.presence = presence;
+                self.broadcast(now, self.contacts(), Body::Newer);
+            }
         }
         if !is_routine {
             self.propose(now);
@@ -278,12 +327,15 @@ impl<N: Node> Machine<N> {
         let Some(record) = &self.stored.record else { return };
         self.tenure.iter_mut().for_each(|tenure| tenure.release(now, record));
         for (to, body) in std::mem::take(&mut self.outbox) {
-            out.extend(self.message(to, body).map(|message| Effect::Send(to, message)));
+            let Some(mut message) = self.message(to, body) else { continue };
+            message.needs_you = !self.releases(now, to);
+            out.push(Effect::Send(to, message));
         }
     }
 
     fn receive(&mut self, now: Millis, from: N, message: Message<N>) {
-        let Message { incarnation, is_diverged, record, stamp, your_stamp, history, body } =
+        let (presence, needs_me) = (message.presence, message.needs_you);
+        let Message { incarnation, is_diverged, record, stamp, your_stamp, history, body, .. } =
             message;
         if your_stamp
             .is_some_and(|(of, seen)| of == self.stored.incarnation && seen > self.stored.stamp)
@@ -294,7 +346,7 @@ impl<N: Node> Machine<N> {
         }
         self.is_dirty |= self.stored.note_stamp(from, incarnation, stamp);
         self.tenure.iter_mut().for_each(|tenure| tenure.note_incarnation(from, incarnation));
-        self.peers.insert(from, Peer { heard: now, incarnation, is_diverged });
+        self.peers.insert(from, Peer { heard: now, incarnation, is_diverged, presence, needs_me });
         self.awaited.remove(&from);
         match self.record().map(|own| own.version).cmp(&Some(record.version)) {
             std::cmp::Ordering::Less => self.adopt(now, record),
@@ -339,7 +391,13 @@ impl<N: Node> Machine<N> {
 
     /// The nodes that have replied lately, and this one.
     fn recent_peers(&self, now: Millis) -> BTreeMap<N, Peer> {
-        let own = Peer { heard: now, incarnation: self.stored.incarnation, is_diverged: false };
+        let own = Peer {
+            heard: now,
+            incarnation: self.stored.incarnation,
+            is_diverged: false,
+            presence: self.presence,
+            needs_me: false,
+        };
         let mut peers = self.peers.clone();
         peers.retain(|_, peer| now < peer.heard + RECENT);
         peers.insert(self.me, own);

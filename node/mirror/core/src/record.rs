@@ -82,6 +82,11 @@ impl<N: Node> Record<N> {
         (self.primary, self.epoch) = (node, self.epoch.saturating_add(1));
     }
 
+    pub(crate) fn give_primary_the_only_vote(&mut self) {
+        self.voters.clone_from(&self.in_sync);
+        self.voters.retain(|node, _| *node == self.primary);
+    }
+
     /// Whether its primary has all that was acknowledged under an older record.
     pub(crate) fn continues(&self, older: Version<N>) -> bool {
         self.version.0 == older.0

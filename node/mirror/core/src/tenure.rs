@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, LEASE, Millis, Node, Peer, Position, Record};
+use crate::presence::loses_majority;
+use crate::{Incarnation, LEASE, Millis, Node, Peer, Position, Presence, Record};
 
 /// How long a flush waits for a replica that is disconnected, being compared, or slow.
 const WAIT_DISCONNECTED: Millis = 1_000;
@@ -279,12 +280,17 @@ impl<N: Node> Tenure<N> {
             next.in_sync.remove(&record.primary);
             next.set_primary(node);
             if next.voters.len() == 1 {
-                next.voters = [(node, next.in_sync[&node])].into();
+                next.give_primary_the_only_vote();
             }
         } else if self.is_settled {
             self.update_in_sync(now, &mut next, peers);
             if let Some(goal) = &self.goal {
                 self.approach(goal, &mut next, peers);
+            }
+            let stays =
+                peers.get(&next.primary).is_some_and(|own| own.presence == Presence::Staying);
+            if stays && loses_majority(&next, peers) {
+                next.give_primary_the_only_vote();
             }
         }
         let is_open = !self.is_settled || self.is_contested || !self.proposed.is_empty();
@@ -329,14 +335,14 @@ impl<N: Node> Tenure<N> {
         for (node, incarnation) in &mut next.voters {
             *incarnation = peers.get(node).map_or(*incarnation, |peer| peer.incarnation);
         }
-        let seat = |node: &N| Some((*node, peers.get(node)?.incarnation));
+        let seat = |node: &N| {
+            let peer = peers.get(node).filter(|peer| peer.presence != Presence::Leaving)?;
+            Some((*node, peer.incarnation))
+        };
         match goal.voters.iter().map(seat).collect::<Option<BTreeMap<_, _>>>() {
             Some(voters) if !voters.is_empty() => next.voters = voters,
             None if next.voters.len() > 1 => {}
-            _ => {
-                next.voters.clone_from(&next.in_sync);
-                next.voters.retain(|node, _| *node == next.primary);
-            }
+            _ => next.give_primary_the_only_vote(),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use gossip_core::id::NodeId;
 use gossip_core::mirror::Damage;
-use mirror_core::{Machine, Millis, Position};
+use mirror_core::{Machine, Millis, Position, Presence};
 
 use super::voter::Voter;
 use crate::host::Socket;
@@ -146,7 +146,11 @@ impl State {
 
     pub(super) fn handover_goal(&self) -> Option<Goal> {
         let (tenure, record) = self.machine().tenure().zip(self.machine().record())?;
-        let primary = record.in_sync.keys().copied().find(|node| tenure.is_current(*node))?;
+        let staying =
+            self.machine().peers().iter().filter(|(_, peer)| peer.presence == Presence::Staying);
+        let primary = staying
+            .map(|(node, _)| *node)
+            .find(|node| record.in_sync.contains_key(node) && tenure.is_current(*node))?;
         let voters = record.voters.keys().copied().filter(|_| record.voters.len() > 1).collect();
         Some(Goal {
             primary,
@@ -178,6 +182,7 @@ impl State {
             may_serve: self.may_serve(now),
             is_exported: self.export.is_some(),
             is_scrubbing: self.scrubs > 0,
+            is_needed: machine.is_needed(now),
             damage: Damage {
                 damaged_blocks: summary.damaged,
                 repaired_blocks: self.recent_repairs(unix_seconds),

@@ -1,0 +1,100 @@
+//! Ends the agent, with or without its tasks, and closes its parts in order.
+
+use std::time::{Duration, Instant};
+
+use gossip::Room;
+use starling_core::allocation::Allocation;
+use starling_core::effect::Input;
+use tokio::sync::oneshot;
+
+use super::shutdown::Shutdown;
+use super::{Ended, Running};
+use crate::store::How;
+use crate::volumes::mirrors;
+
+/// How long tasks get to end when the agent goes down with them, beyond the longest of their graces.
+const DRAIN_FOR: Duration = Duration::from_secs(30);
+
+/// How long open requests get to end when the agent goes down.
+const CLOSE_FOR: Duration = Duration::from_secs(2);
+
+impl Running {
+    pub(super) fn go_down(&mut self, how: How, done: oneshot::Sender<()>) -> Vec<Input> {
+        if self.down.is_some() {
+            self.then = Ended::Down;
+        }
+        if let Some((going, _, _)) = &self.down
+            && *going == How::TasksStop
+        {
+            // A drain goes on; whoever asks again is answered when it is over.
+            self.down_too.push(done);
+            return Vec::new();
+        }
+        let graces = self.core.allocations().values().map(Allocation::whole_grace_ms);
+        let grace = graces.max().unwrap_or(0);
+        let limit = DRAIN_FOR + Duration::from_millis(grace);
+        let until = (how == How::TasksStop).then(|| Instant::now() + limit);
+        if let Some((_, before, _)) = self.down.replace((how, done, until)) {
+            self.down_too.push(before);
+        }
+        match how {
+            How::TasksStay => vec![Input::Away],
+            How::TasksStop => {
+                mirrors::shutdown::begin(&self.parts.volumes);
+                vec![Input::Drain]
+            }
+        }
+    }
+
+    pub(super) fn may_leave(&self) -> bool {
+        let Some((how, _, until)) = &self.down else { return false };
+        let late = until.is_some_and(|until| until <= Instant::now());
+        // What cannot be written is not waited for.
+        let written = self.unsent.is_empty() || self.core.room() == Room::Nothing;
+        written && (*how == How::TasksStay || self.core.is_drained() || late)
+    }
+
+    /// Closes the doors, then everything behind them.
+    pub(super) async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
+        let Self { gossip, runtime, parts, work, down, down_too, socket_path, questions, .. } =
+            self;
+        drop(questions);
+        // The local door goes first, so that whoever waits for it to vanish sees it vanish.
+        if let Err(error) = std::fs::remove_file(&socket_path) {
+            tracing::debug!(%error, "the socket was gone already");
+        }
+        drop(work);
+        let tasks_stay = shutdown.is_none() && !matches!(down, Some((How::TasksStop, ..)));
+        if !tasks_stay {
+            mirrors::shutdown::begin(&parts.volumes);
+        }
+        crate::network::withdraw(
+            &parts.network,
+            shutdown.iter().flat_map(|it| it.leaving.clone()).collect(),
+        )
+        .await;
+        gossip.shut_down().await;
+        if let Some(shutdown) = shutdown {
+            shutdown.run(&runtime, self.runtime_events).await;
+        }
+        if !tasks_stay {
+            mirrors::shutdown::finish(&parts.volumes).await;
+        }
+        // It stays as long as a task does, and is started again when it is needed.
+        crate::network::close(&parts.network, tasks_stay).await;
+        runtime.stop_keeper();
+        if let Some((_, done, _)) = down {
+            for done in down_too.into_iter().chain([done]) {
+                // Whoever asked may have left.
+                let _ = done.send(());
+            }
+        }
+        runtime.shut_down().await;
+        parts.agent.stop.cancel();
+        parts.agent.tasks.close();
+        if tokio::time::timeout(CLOSE_FOR, parts.agent.tasks.wait()).await.is_err() {
+            tracing::debug!("some requests were interrupted");
+        }
+        tracing::info!(orderly, "agent down");
+    }
+}

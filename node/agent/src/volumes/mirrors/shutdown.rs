@@ -1,0 +1,67 @@
+//! Takes this node out of its replicated volumes when it shuts down with its tasks.
+//!
+//! The node unmounts its own volumes before it waits for any other, so two nodes never wait for
+//! each other.
+
+use std::time::{Duration, Instant};
+
+use mirror::{Client, Presence, Status, mounts};
+
+use super::{INTERVAL, UNMOUNT_WITHIN, discard_snapshots};
+use crate::host::systemd;
+use crate::volumes::{VolumeManager, blocking};
+
+/// The hosts of a site get their signals at slightly different times. A primary that gets its own
+/// within this time keeps its replicas in sync, and its voters.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(3);
+/// How long this node waits for a primary whose tasks are stopping.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// `None` if no daemon answers.
+pub(super) async fn announce(client: &Client, presence: Presence) -> Option<Status> {
+    let client = client.clone();
+    blocking(move || client.announce(presence)).await.ok()
+}
+
+/// Keeps the other nodes of its volumes up. Call it before the tasks are stopped.
+pub(crate) fn begin(manager: &VolumeManager) {
+    if let Ok(client) = manager.mirrors.client.clone()
+        && manager.mirrors.shutdown_began.set(Instant::now()).is_ok()
+    {
+        manager.agent.tasks.spawn(async move { announce(&client, Presence::Closing).await });
+    }
+}
+
+/// Unmounts the volumes, hands them over and stops the daemon. The tasks must have stopped.
+pub(crate) async fn finish(manager: &VolumeManager) {
+    manager.mirrors.closing.cancel();
+    let Ok(client) = manager.mirrors.client.clone() else { return };
+    discard_snapshots(client.store.clone()).await;
+    for id in client.store.ids() {
+        let store = client.store.clone();
+        systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
+        let _ended_with_the_daemon =
+            tokio::time::timeout(UNMOUNT_WITHIN, blocking(move || mounts::unmount(&store, id)))
+                .await;
+    }
+    let began = *manager.mirrors.shutdown_began.get_or_init(Instant::now);
+    if tokio::time::timeout(WAIT_MAX, await_release(&client, began)).await.is_err() {
+        tracing::warn!("shutting down although the primary of a volume still needs this node");
+    }
+    if let Err(error) = blocking(move || client.quit(true)).await {
+        tracing::warn!(%error, "cannot stop the mirror daemon");
+    }
+}
+
+async fn await_release(client: &Client, began: Instant) {
+    loop {
+        let is_early = began.elapsed() < SIGNAL_SPREAD;
+        let presence = if is_early { Presence::Closing } else { Presence::Leaving };
+        let volumes = announce(client, presence).await.map(|status| status.volumes);
+        if !volumes.unwrap_or_default().values().any(|own| own.is_needed && own.error.is_none()) {
+            return;
+        }
+        systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
