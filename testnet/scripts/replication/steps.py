@@ -44,6 +44,15 @@ class Volume:
         self.cluster.first.cli("volume", "create", self.name, *options)
         return self.wait_healthy(home)
 
+    def create_on(self, primary: Host, replica: Host, *flags: str) -> Roles:
+        """Create two copies on these hosts of a cluster of three."""
+        (spare,) = (host for host in self.cluster.hosts if host not in (primary, replica))
+        with self.cluster.cordoned(spare):
+            wait_until("the cordon", lambda: primary.read(f"nodes/{spare.name}").get("declines"))
+            roles = self.create(primary, *flags)
+        expect("replica", roles.replica.name, replica.name)
+        return roles
+
     def view(self, host: Host | None = None) -> dict[str, Any]:
         volume = self.cluster.volumes(host).get(self.name)
         if volume is None:
@@ -122,9 +131,13 @@ class Service:
         return host.cli("exec", self.name, "sh", "-ec", script, timeout=TIMEOUT).stdout
 
     def commit(self, host: Host) -> None:
+        self._commit_after(host, ":")
+
+    def _commit_after(self, host: Host, script: str) -> str:
         row = f"{len(self.rows)}@{host.name}"
-        self.shell(host, record("rows", row))
+        output = self.shell(host, f"{script}; {record('rows', row)}")
         self.rows.append(row)
+        return output
 
     def task(self, host: Host) -> str:
         """Return a value that changes when the task restarts: its start time."""
@@ -147,8 +160,8 @@ class Service:
             return self.shell(host, "echo $STARLING_NODE").strip() == host.name
 
         wait_until(f"{self.name} to run on {host.name}", running, TIMEOUT)
-        expect("rows", self.shell(host, "touch /data/rows; cat /data/rows").split(), self.rows)
-        self.commit(host)
+        stored = self._commit_after(host, "touch /data/rows; cat /data/rows")
+        expect("rows", stored.split(), self.rows[:-1])
 
 
 class Ticker:
@@ -181,14 +194,31 @@ class Ticker:
         wait_until("the old task to end", lambda: not self._process.exists(), TIMEOUT)
 
 
-def serve(volume: Volume, home: Host, *flags: str, on_start: str = ":") -> Service:
+def serve(
+    volume: Volume, home: Host, *flags: str, on_start: str = ":", name: str = "db"
+) -> Service:
     """Start a service, which must follow the volume to `home`, and commit a row."""
-    service = Service()
+    service = Service(name)
     start_service(
         volume.cluster, service.name, "-v", f"{volume.name}:/data", *flags, on_start=on_start
     )
     service.expect_on(home)
     return service
+
+
+def discard_volumes(cluster: Cluster) -> None:
+    """Remove all jobs and volumes. Unlike `Cluster.reset`, this boots no host."""
+
+    def unmounted() -> bool:
+        for client in cluster.powered[:1]:
+            if jobs := [job["id"] for job in client.listed("jobs", all="true")]:
+                client.cli("rm", *jobs)
+            if volumes := cluster.volumes(client):
+                client.cli("volume", "rm", "--force", "--all-nodes", *volumes)
+        tables = (host.path(Path("/proc/1/mounts")).read_text() for host in cluster.powered)
+        return not any("/.mirror-" in table for table in tables)
+
+    wait_until("the volumes to be unmounted", unmounted, timeout=20)
 
 
 def mirror_pids(host: Host) -> list[str]:

@@ -2,6 +2,9 @@
 
 import json
 
+import pytest
+
+from ..cluster import ALL_CLIENTS
 from ..kubernetes.kubectl import IDLE, manifest, template, workload
 from ..volumes.steps import BUSYBOX, eventually, record
 from .steps import MIB, Service, Volume
@@ -31,6 +34,11 @@ volumes:
   data:
     x-starling: {{copies: 2, size: 64M, min_copies: 1}}
 """
+
+
+@pytest.fixture
+def cluster_setup():
+    return ALL_CLIENTS
 
 
 def _declared(volume):
