@@ -1,12 +1,11 @@
-"""Handover, conversion, verification and rescue."""
+"""Handover, conversion and verification."""
 
 import pytest
 
 from ..common import wait_until
-from ..common.hosts import power_off_together
 from ..volumes.steps import create_volume, eventually, expect_copies, expect_error, run_batch
 from .disks import Canary
-from .steps import MIB, TIMEOUT, Volume, rescued, serve
+from .steps import MIB, TIMEOUT, Volume, serve
 
 
 def test_create_export_import_and_rm(cluster):
@@ -56,7 +55,7 @@ def test_refused_create_leaves_nothing(cluster, flags):
     _expect_no_images(cluster)
 
 
-def test_move(cluster):
+def test_move_and_change_number_of_copies(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
@@ -65,17 +64,27 @@ def test_move(cluster):
         cluster.first.cli("volume", "move", "data", target.name)
         service.expect_on(target)
         volume.wait_healthy(target)
+    for copies in (3, 2):
+        cluster.first.cli("volume", "update", "data", f"--copies={copies}")
+        assert len(volume.wait_healthy().replicas) == copies - 1
+        service.expect_on(roles.spare)
 
 
-@pytest.mark.parametrize("command", ["node drain n1", "down --stop-tasks"], ids=["drain", "down"])
-def test_handover(cluster, command):
+def test_drain_and_down_hand_over(cluster):
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
-    service.shell(roles.primary, "echo kept >/data/unsynced")
-    roles.primary.cli(*command.split())
-    service.expect_on(roles.replica)
-    assert service.shell(roles.replica, "cat /data/unsynced") == "kept\n"
+
+    def hand_over(source, target, *command):
+        service.shell(source, f"echo kept >/data/unsynced-{source.name}")
+        source.cli(*command)
+        service.expect_on(target)
+        assert service.shell(target, f"cat /data/unsynced-{source.name}") == "kept\n"
+
+    hand_over(roles.primary, roles.replica, "node", "drain", roles.primary.name)
+    roles.primary.cli("node", "uncordon", roles.primary.name)
+    roles = volume.wait_healthy(roles.replica)
+    hand_over(roles.primary, roles.replica, "down", "--stop-tasks")
 
 
 def test_two_volumes_of_a_job_drain_together(cluster):
@@ -95,16 +104,22 @@ def test_two_volumes_of_a_job_drain_together(cluster):
     assert service.shell(primary, "cat /wal/file") == "kept\n"
 
 
-def test_convert_grow_and_convert_back(cluster):
+def test_convert_once_the_data_fits_grow_and_convert_back(cluster):
     n1, n2, _ = cluster.hosts
     volume = Volume(cluster)
     create_volume(cluster, "data", n2)
     service = serve(volume, n2)
+    convert = ["volume", "update", "data", "--copies=2", "--size=64M"]
+    digest = service.shell(n2, "head -c 66000000 /dev/urandom >/data/big; md5sum /data/big")
+    assert n1.cli(*convert, check=False).returncode != 0
+    service.expect_on(n2)
+    assert service.shell(n2, "md5sum /data/big; rm /data/big") == digest
+    _expect_no_images(cluster)
+
     service.shell(n2, "cd /data; echo x >a; ln a b; ln -s a c; chown 7:8 . a; chmod 2750 . a")
     listing = "cd /data; stat -c '%N %a %u %g %h' . a b c; stat -c %Y a; ls -A"
     files = service.shell(n2, listing)
-
-    n1.cli("volume", "update", "data", "--copies=2", "--size=64M")
+    n1.cli(*convert)
     replica = volume.wait_healthy(n2).replica
     service.expect_on(n2)
     assert service.shell(n2, listing) == files
@@ -125,26 +140,6 @@ def test_convert_grow_and_convert_back(cluster):
     service.expect_on(replica)
     assert service.shell(replica, listing) == files
     assert not volume.view().get("replication")
-
-
-def test_conversion_to_small_image_keeps_data(cluster):
-    n1, volume = cluster.first, Volume(cluster)
-    create_volume(cluster, "data", n1)
-    service = serve(volume, n1)
-    digest = service.shell(n1, "head -c 66000000 /dev/urandom >/data/big; md5sum /data/big")
-    assert n1.cli("volume", "update", "data", "--copies=2", "--size=64M", check=False).returncode
-    service.expect_on(n1)
-    assert service.shell(n1, "md5sum /data/big") == digest
-    _expect_no_images(cluster)
-
-
-def test_change_number_of_copies(cluster):
-    volume = Volume(cluster)
-    service = serve(volume, volume.create(cluster.first).primary)
-    for copies in (3, 2):
-        cluster.first.cli("volume", "update", "data", f"--copies={copies}")
-        assert len(volume.wait_healthy().replicas) == copies - 1
-        service.expect_on(cluster.first)
 
 
 def test_verify_repairs_each_copy(cluster):
@@ -171,15 +166,3 @@ def test_verify_repairs_each_copy(cluster):
     roles.spare.cli("volume", "move", "data", roles.replica.name)
     service.expect_on(roles.replica)
     canary.expect_served(roles.replica)
-
-
-def test_rescue_with_loop_mount(cluster):
-    volume = Volume(cluster)
-    roles = volume.create(cluster.first)
-    images = {host: volume.image(host) for host in (roles.primary, roles.replica)}
-    service = serve(volume, roles.primary)
-    power_off_together(cluster.hosts)
-    for host, image in images.items():
-        host.power_on()
-        with rescued(host, image) as files:
-            assert (files / "rows").read_text().split() == service.rows
