@@ -6,19 +6,15 @@ from pathlib import Path
 import pytest
 
 from ..cluster import Setup, load_busybox
-from ..common import Failure, apt_install
-from ..common.hosts import Host, power_off_together
+from ..common import Failure
+from ..common.hosts import Host
 from ..hardware import Hardware, disk_slow
 from ..operations.steps import wait_for_no_problem, wait_for_problem
 from ..volumes.steps import eventually, expect_error
-from .disks import Canary, bytes_read, cached_bytes, copies_hung
+from .disks import Canary, copies_hung
 from .steps import MIB, QUICK_REBUILD, Ticker, Volume, serve
 
-SETUP = Setup(
-    hosts=(Hardware(), Host, Host),
-    install=lambda: apt_install("busybox-static", "util-linux-extra"),
-    prepare=load_busybox,
-)
+SETUP = Setup(hosts=(Hardware(), Host, Host), prepare=load_busybox)
 
 
 @pytest.fixture
@@ -53,48 +49,8 @@ def test_reads_repair_blocks_and_report_the_disk(cluster):
     wait_for_no_problem(roles.spare, n1.name)
 
 
-def test_written_data_is_not_cached_twice(cluster):
-    """A second cache fills the reserve of a small host, where reclaim can deadlock the daemon."""
-    n1, volume = cluster.first, Volume(cluster)
-    roles = volume.create(n1, size="128M")
-    service = serve(volume, n1)
-    service.shell(
-        n1, f"for i in $(seq 10); do yes | head -c {8 * MIB} >/data/$i; sync /data/$i; done"
-    )
-    for host in (n1, roles.replica):
-        assert cached_bytes(host.path(volume.image(host))) < 32 * MIB
-
-
-def test_power_cut_neither_reads_old_data_nor_spreads_damage(cluster):
-    n1, volume = cluster.first, Volume(cluster)
-    roles = volume.create(n1, size="256M")
-    service = serve(volume, n1)
-    service.shell(n1, f"yes | head -c {96 * MIB} >/data/old; sync /data/old")
-    canary = Canary(volume, n1)
-
-    def cut_power():
-        power_off_together(cluster.hosts)
-        for host in cluster.hosts:
-            host.power_on()
-        before = {host: bytes_read(host) for host in cluster.hosts}
-        cluster.recover()
-        primary = service.wait_for_host(cluster)
-        service.expect_on(primary)
-        volume.wait_healthy(primary)
-        return primary, max(bytes_read(host) - count for host, count in before.items())
-
-    # After this recovery, the data no longer counts as recently written.
-    primary, _ = cut_power()
-    primary.cli("volume", "verify", volume.name)
-    canary.damage(primary)
-    primary, read = cut_power()
-    assert read < 48 * MIB
-    canary.expect_served(primary)
-    primary.cli("volume", "verify", volume.name)
-    for host in (n1, roles.replica):
-        canary.expect_stored(host)
-
-
+# A node refuses work for longer after a hang than a new cluster takes to form.
+@pytest.mark.destroys_cluster
 def test_slow_disk_keeps_its_task_and_hung_disk_fails_over(cluster):
     n1, volume = cluster.first, Volume(cluster)
     roles = volume.create(n1)

@@ -9,8 +9,8 @@ from ..hardware import revert_disk, snapshot_disk
 from .faults import PROMOTION_DELAY
 from .steps import Volume, rescued, serve
 
-# The primary no longer tracks a write of this age, in any release.
-FORGOTTEN_AFTER = 65
+# A checkpoint, which is due every 30 s, has dropped a write of this age from the write-intent log.
+FORGOTTEN_AFTER = 35
 # The other voters know by then that a copy was written.
 STAMPED_AFTER = 13
 
@@ -63,19 +63,21 @@ def test_reverted_replica_is_not_promoted(cluster):
     roles.spare.cli("volume", "verify", volume.name)
 
 
-@pytest.mark.parametrize("seconds", [1, STAMPED_AFTER], ids=["one_write", "stamped"])
-def test_reverted_primary_gets_every_write(cluster, seconds):
+def test_reverted_primary_gets_every_write(cluster):
+    """It loses one write, and then enough for the other voters to have a later stamp."""
     volume = Volume(cluster)
     roles = volume.create(cluster.first)
     service = serve(volume, roles.primary)
-    snapshot = snapshot_disk(roles.primary)
-    commit_for(seconds, service, roles.primary)
-    revert_disk(roles.primary, snapshot)
-    roles.primary.boot()
-    service.expect_on(roles.replica)
-    volume.wait_healthy(roles.replica)
-    roles.spare.cli("volume", "move", volume.name, roles.primary.name)
-    service.expect_on(roles.primary)
+    for seconds in (1, STAMPED_AFTER):
+        assert volume.wait_healthy() == roles
+        snapshot = snapshot_disk(roles.primary)
+        commit_for(seconds, service, roles.primary)
+        revert_disk(roles.primary, snapshot)
+        roles.primary.boot()
+        service.expect_on(roles.replica)
+        volume.wait_healthy(roles.replica)
+        roles.spare.cli("volume", "move", volume.name, roles.primary.name)
+        service.expect_on(roles.primary)
 
 
 def test_reverted_majority_keeps_the_late_copy(cluster):

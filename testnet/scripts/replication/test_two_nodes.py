@@ -64,7 +64,7 @@ def test_forced_promotion_deposes_running_primary(cluster):
         assert (files / "alone").read_text() == "kept\n"
 
 
-def test_min_copies_holds_writes_and_needs_no_force(cluster):
+def test_min_copies_holds_writes_until_lowered_and_needs_no_force(cluster):
     n1, n2 = cluster.hosts
     volume = Volume(cluster)
     volume.create(n1, "--min-copies", "2")
@@ -82,33 +82,27 @@ def test_min_copies_holds_writes_and_needs_no_force(cluster):
     volume.wait_healthy(n2)
     service.expect_on(n2)
 
+    n2.power_off()
+    n1.cli(*PROMOTE)
+    n1.cli("volume", "update", "data", "--min-copies", "1")
+    service.expect_on(n1)
 
-def test_lowering_min_copies_releases_writes(cluster):
+
+def test_restarted_primary_waits_for_its_peer_or_a_promotion(cluster):
     n1, n2 = cluster.hosts
-    volume = Volume(cluster)
-    volume.create(n1, "--min-copies", "2")
-    service = serve(volume, n1)
-    n1.power_off()
-    n2.cli(*PROMOTE)
-    n2.cli("volume", "update", "data", "--min-copies", "1")
-    service.expect_on(n2)
-
-
-@pytest.mark.parametrize("release", ["peer", "promote"])
-def test_restarted_primary_waits(cluster, release):
-    n1, n2 = cluster.hosts
-    volume = Volume(cluster)
-    volume.create(n1)
-    service = serve(volume, n1)
+    volumes = Volume(cluster, "promoted"), Volume(cluster, "waiting")
+    for volume in volumes:
+        volume.create(n1)
+    promoted, waiting = (serve(volume, n1, name=volume.name) for volume in volumes)
     power_off_together(cluster.hosts)
     n1.boot()
     time.sleep(PROMOTION_DELAY + 5)
-    assert n1.running_on("db") == []
-    if release == "peer":
-        n2.boot()
-    else:
-        n1.cli(*PROMOTE, "--force")
-    service.expect_on(n1)
+    assert n1.running_on(promoted.name) == []
+    n1.cli("volume", "promote", "promoted", "--force")
+    promoted.expect_on(n1)
+    assert n1.running_on(waiting.name) == []
+    n2.boot()
+    waiting.expect_on(n1)
 
 
 def test_interrupted_resync_leaves_earlier_state(cluster):
