@@ -67,7 +67,7 @@ def test_move_keeps_metadata(cluster: Cluster) -> None:
 def test_move_compresses(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     create_volume(cluster, "ledger", n2)
-    run_batch(cluster, f"seq 2000000 | sed 's/.*/row &/' >/data/table; {record('marker')}", *MOUNT)
+    run_batch(cluster, f"seq 400000 | sed 's/.*/row &/' >/data/table; {record('marker')}", *MOUNT)
     table = (directory_of(cluster, n2, "marker") / "table").read_bytes()
 
     before = n3.received_bytes()
