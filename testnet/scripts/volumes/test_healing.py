@@ -13,7 +13,7 @@ from .steps import (
     expect_running,
 )
 
-HEALTH = ["--health-http", "80/ok", "--health-interval", "200ms", "--health-on-failure", "none"]
+HEALTH = ["--health-http", "80/ok", "--health-interval", "500ms", "--health-on-failure", "none"]
 
 
 def test_heal_keeps_only_healthy_original(cluster: Cluster) -> None:
