@@ -18,17 +18,30 @@ POLYNOMIAL = "25b468838dcb75"
 
 
 def create_repository(directory: Path, password: str) -> None:
-    master, salt = secrets.token_bytes(64), secrets.token_bytes(64)
-    derived = hashlib.scrypt(password.encode(), salt=salt, n=2, r=1, p=1)
+    master = secrets.token_bytes(64)
     mac = {"k": master[32:48], "r": master[48:]}
-    data = _encrypt(derived, _json(encrypt=master[:32], mac=mac))
-    key = _json(kdf="scrypt", N=2, r=1, p=1, salt=salt, data=data)
     config = _json(version=2, id=secrets.token_hex(), chunker_polynomial=POLYNOMIAL)
     for name in ("data", "index", "keys", "locks", "snapshots"):
         (directory / name).mkdir(parents=True)
-    (directory / "keys" / hashlib.sha256(key).hexdigest()).write_bytes(key)
+    _add_key(directory, password, _json(encrypt=master[:32], mac=mac))
     (directory / "config").write_bytes(_encrypt(master, config))
     run("sync", "--file-system", directory)
+
+
+def replace_key(directory: Path, password: str) -> None:
+    """Give a repository that `restic init` has created such a key."""
+    restic = ["restic", "--no-cache", "--no-lock", f"--repo={directory}"]
+    master = run(*restic, "cat", "masterkey", env={"RESTIC_PASSWORD": password}).stdout
+    [slow] = (directory / "keys").iterdir()
+    _add_key(directory, password, master.encode())
+    slow.unlink()
+
+
+def _add_key(directory: Path, password: str, master: bytes) -> None:
+    salt = secrets.token_bytes(64)
+    derived = hashlib.scrypt(password.encode(), salt=salt, n=2, r=1, p=1)
+    key = _json(kdf="scrypt", N=2, r=1, p=1, salt=salt, data=_encrypt(derived, master))
+    (directory / "keys" / hashlib.sha256(key).hexdigest()).write_bytes(key)
 
 
 def _json(**fields: object) -> bytes:

@@ -4,7 +4,7 @@ import os
 import shutil
 import stat
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -24,32 +24,31 @@ def replace_hosts(cluster: Cluster, count: int) -> None:
     power_off_together(cluster.powered)
     for host in cluster.hosts:
         destroy(host)
+    number = cluster.hosts[-1].number + 1
+    new = spare_cluster(cluster, range(number, number + count))
+    cluster.hosts, cluster.first, cluster.names = new.hosts, new.first, new.names
+
+
+def spare_cluster(cluster: Cluster, numbers: Iterable[int]) -> Cluster:
+    """Form another cluster in the same LAN. It ends with the given one."""
     last = cluster.hosts[-1]
-    numbers = range(last.number + 1, last.number + 1 + count)
     hosts = [type(last)(last.binary, cluster.scratch, it, Setup.disk_bytes) for it in numbers]
-    cluster.hosts, cluster.first, cluster.names = hosts, hosts[0], {host.name for host in hosts}
     for host in hosts:
         host.flags = last.flags
         host.power_on()
         cluster.cleanup.callback(host.power_off)
         cluster.cleanup.callback(_stop_agent, host)
-    cluster.first.up()
+    hosts[0].up()
     for host in hosts[1:]:
-        token = cluster.first.cli("invite", "-q").stdout.strip()
+        token = hosts[0].cli("invite", "-q").stdout.strip()
         host.cli("join", token, "--name", host.name, "--mdns=false", *host.flags)
     wait_for_members(hosts)
+    return Cluster(hosts, cluster.scratch)
 
 
 def spare_host(cluster: Cluster, number: int) -> Host:
     """Start another cluster of one host in the same LAN."""
-    first = cluster.first
-    host = type(first)(first.binary, cluster.scratch, number, Setup.disk_bytes)
-    host.flags = first.flags
-    host.power_on()
-    cluster.cleanup.callback(host.power_off)
-    cluster.cleanup.callback(_stop_agent, host)
-    host.up()
-    return host
+    return spare_cluster(cluster, [number]).first
 
 
 def _stop_agent(host: Host) -> None:

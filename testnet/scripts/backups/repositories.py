@@ -37,6 +37,10 @@ class Repository:
     credentials: Sequence[Arg] = ()
 
     @property
+    def password(self) -> str:
+        return self.password_file.read_text().strip()
+
+    @property
     def access(self) -> list[Arg]:
         return ["--password-file", self.password_file, *self.credentials]
 
@@ -80,10 +84,18 @@ def path_repository(host: Host) -> Repository:
     return Repository(str(path), directory / "password", host.path(path))
 
 
+def initialized(repository: Repository) -> Repository:
+    """Initialize an unused repository, so that it costs restic less CPU time."""
+    create_repository(repository.files, repository.password)
+    # The SFTP server is not root.
+    run("chown", "-R", f"--reference={repository.password_file.parent}", repository.files)
+    return repository
+
+
 def quick_repository(host: Host) -> Repository:
     """Return one that is already initialized, and costs restic less CPU time."""
     repository = path_repository(host)
-    create_repository(repository.files, repository.password_file.read_text().strip())
+    create_repository(repository.files, repository.password)
     return repository
 
 

@@ -30,7 +30,7 @@ from ..volumes.steps import (
 )
 from ..volumes.tree import expect_same, populate, snapshot, without_holes
 from .machines import replace_hosts
-from .repositories import s3_repository
+from .repositories import initialized, s3_repository
 from .steps import SETUP, back_up, backup_ids, configure, install, new_volume, restore_cluster
 
 OWNER = 1234
@@ -188,7 +188,8 @@ def restored(starling):
             leave_project_down(cluster)
             start_project_that_only_reads(cluster)
             uploads = snapshot(project.files / "uploads")
-            configure(cluster.first, repository, f"--exclude={cluster.scratch}/excluded")
+            exclusion = f"--exclude={cluster.scratch}/excluded"
+            configure(cluster.first, initialized(repository), exclusion)
             backup = back_up(cluster.first)
             old_kubectl = cluster.kubectl()
             replace_hosts(cluster, 2)

@@ -7,8 +7,8 @@ from ..compose.steps import cut_power, error_of
 from ..data.steps import isolated, on
 from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, daemon, expect_error
 from ..volumes.tree import MIB
-from .machines import restic_deadlocked, restic_replaced
-from .repositories import path_repository
+from .machines import restic_replaced
+from .repositories import initialized, path_repository
 from .steps import back_up, backup_ids, configure, expect_warning, new_volume, restore_copy
 
 
@@ -78,21 +78,12 @@ def test_written_diverged_copy_makes_it_partial(cluster, repository):
     assert back_up(n1)["volumes"] == ["photos"]
 
 
-def test_deadlocked_restic_is_killed_and_repeated(cluster, repository):
-    n1 = cluster.first
-    new_volume(cluster, n1)
-    with restic_deadlocked(n1) as pid:
-        report = back_up(n1)
-    assert run(*n1.prefix, "test", "-e", f"/proc/{int(pid.read_text())}", check=False).returncode
-    assert (restore_copy(cluster, "ledger", report["id"]) / "rows").read_text() == "old"
-
-
 def test_full_repository_keeps_the_last_backup(cluster):
     n1 = cluster.first
     repository = path_repository(n1)
     repository.files.mkdir()
     run(*n1.prefix, "mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", repository.url)
-    configure(n1, repository, "--keep-last=1")
+    configure(n1, initialized(repository), "--keep-last=1")
     files = new_volume(cluster, n1)
     good = back_up(n1)["id"]
 

@@ -83,17 +83,6 @@ def test_unreadable_snapshot_is_set_aside(cluster, repository, n1):
     n1.cli("backup", "verify")
 
 
-def test_schedule_finds_damage_without_a_backup(cluster, repository):
-    n1 = cluster.first
-    back_up(n1)
-    repository.packs()[-1].unlink()
-    configure(n1, repository, "--verify-schedule=* * * * *")
-    wait_until("the problem", lambda: "backup_damaged" in problem_codes(n1), 120)
-    assert n1.json("backup", "status")["verified"]
-    back_up(n1)
-    n1.cli("backup", "verify")
-
-
 def test_repository_without_a_free_byte_recovers(cluster, n1):
     repository = path_repository(n1)
     repository.files.mkdir()

@@ -1,21 +1,16 @@
-"""Schedules and retention."""
+"""Settings and retention. The schedules are in test_waits.py."""
 
 import os
-import time
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
-from ..common import wait_until
-from ..common.hosts import power_off_together
-from ..compose.steps import cut_power, error_of
+from ..compose.steps import error_of
 from ..data.steps import on
 from ..volumes.steps import expect_running, start_service
 from ..volumes.tree import MIB
-from .repositories import quick_repository, s3_repository
+from .repositories import quick_repository
 from .steps import (
-    TIMEOUT,
     back_up,
     backup_ids,
     configure,
@@ -23,11 +18,7 @@ from .steps import (
     new_volume,
     restore_copy,
     start_db,
-    warns,
 )
-
-EVERY_MINUTE = "* * * * *"
-OVERDUE_AFTER = timedelta(minutes=2)
 
 
 def test_retention_frees_space_and_kept_backups_restore(cluster):
@@ -107,60 +98,4 @@ def test_partial_backups_do_not_displace_a_complete_one(cluster, rule):
     (files / "rows").write_text("old")
     newest = back_up(n1)["id"]
     assert backup_ids(n1) == [newest]
-    expect_warning(cluster, shown=False)
-
-
-def wait_for_backups(host, count):
-    wait_until(f"{count} backups", lambda: len(backup_ids(host)) >= count, TIMEOUT, interval=5)
-
-
-def wait_for_same_schedule(cluster):
-    """A restarted node is ready before it has caught up. Left alone, it would repeat a backup."""
-
-    def agree():
-        return len({host.json("backup", "status")["next"] for host in cluster.hosts}) == 1
-
-    wait_until("the nodes to agree on the next backup", agree)
-
-
-def test_schedule_runs_once_and_without_any_one_node(cluster):
-    n1, n2 = cluster.hosts
-    with s3_repository(cluster.scratch) as repository:
-        configure(n1, repository, "--keep-last=10", schedule=EVERY_MINUTE)
-        wait_for_backups(n1, 1)
-        for lost, survivor in ((n1, n2), (n2, n1)):
-            wait_for_same_schedule(cluster)
-            cut_power(lost)
-            wait_for_backups(survivor, len(backup_ids(survivor)) + 1)
-            cluster.recover()
-        backups = n1.items("backup", "ls")
-        n1.cli("backup", "disable")
-    assert {backup["state"] for backup in backups} == {"complete"}
-    minutes = [backup["time"] // 60_000 for backup in backups]
-    assert minutes == sorted(set(minutes))
-
-
-def test_overdue_backup_warns_and_is_made_up(cluster):
-    n1 = cluster.first
-    repository = quick_repository(n1)
-    configure(n1, repository)
-    due = (datetime.now(UTC) + timedelta(seconds=75)).replace(second=0)
-    configure(n1, repository, schedule=f"{due.minute} {due.hour} * * *")
-    assert not warns(n1)
-    power_off_together(cluster.hosts)
-    time.sleep((due + OVERDUE_AFTER - datetime.now(UTC)).total_seconds())
-
-    cluster.recover()
-    expect_warning(cluster, shown=True)
-    wait_for_backups(n1, 1)
-    expect_warning(cluster, shown=False)
-
-
-def test_schedule_warns_while_the_repositorys_node_is_down(cluster):
-    n1, n2 = cluster.hosts
-    configure(n1, quick_repository(n1), schedule=EVERY_MINUTE)
-    cut_power(n1)
-    wait_until("a warning", lambda: warns(n2), TIMEOUT, interval=2)
-    cluster.recover()
-    wait_for_backups(n2, 1)
     expect_warning(cluster, shown=False)

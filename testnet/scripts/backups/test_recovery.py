@@ -15,6 +15,7 @@ from ..volumes.tree import MIB
 from .machines import destroy, replace_hosts
 from .repositories import (
     flip_a_byte,
+    initialized,
     nas_repository,
     path_repository,
     s3_repository,
@@ -29,7 +30,7 @@ def test_partial_backup_starts_no_job_without_its_data(cluster):
     # The node with the lowest id coordinates backups.
     lost, survivor = sorted(cluster.hosts, key=lambda host: host.json("status")["node"])
     repository = cluster.cleanup.enter_context(sftp_repository(cluster.scratch))
-    configure(survivor, repository)
+    configure(survivor, initialized(repository))
     start_database(cluster, survivor)
     start_database(cluster, lost, name="distant", volume="lost")
     complete = back_up(survivor)["id"]
@@ -75,7 +76,7 @@ def test_replicated_volume_from_a_disk_at_another_path(cluster, repository):
 def test_restore_can_be_repeated_after_a_wrong_password_and_a_power_cut(cluster):
     n1, n2 = cluster.hosts
     repository = cluster.cleanup.enter_context(s3_repository(cluster.scratch))
-    configure(n1, repository)
+    configure(n1, initialized(repository))
     for host, volume in ((n1, "other"), (n2, "ledger")):
         (new_volume(cluster, host, volume) / "large").write_bytes(os.urandom(16 * MIB))
     start_db(cluster, n2)

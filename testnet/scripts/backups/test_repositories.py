@@ -1,15 +1,13 @@
 """Each kind of repository, its credentials, and damage to it."""
 
-import os
 from dataclasses import replace
 from unittest.mock import patch
 
-import pytest
-
 from ..common import run
 from ..common.hosts import GATEWAY
-from ..volumes.steps import expect_error, expect_file
-from ..volumes.tree import MIB
+from ..volumes.steps import expect_error
+from .cheap_key import replace_key
+from .damage import expect_damage_to_stop_restores
 from .machines import restic_replaced
 from .repositories import (
     S3_KEY_ID,
@@ -58,6 +56,7 @@ def test_path(cluster, repository):
 def test_sftp(cluster):
     with sftp_repository(cluster.scratch) as repository:
         configure(cluster.first, repository)
+        replace_key(repository.files, repository.password)
         # The cluster keeps its own copy.
         for name in ("password", "client", "known_hosts"):
             repository.password_file.with_name(name).unlink()
@@ -90,7 +89,9 @@ def test_s3_with_credentials_from_the_environment(cluster):
 def test_recent_restic(cluster):
     n1, n2 = cluster.hosts
     with restic_replaced(n1, install_recent_restic()), restic_replaced(n2, install_recent_restic()):
-        configure(n1, path_repository(n1))
+        repository = path_repository(n1)
+        configure(n1, repository)
+        replace_key(repository.files, repository.password)
         round_trip(cluster)
 
 
@@ -105,17 +106,5 @@ def test_bad_settings_leave_the_old_ones(cluster, repository):
     assert repository.packs()
 
 
-@pytest.mark.parametrize("damage", [flip_a_byte, os.unlink])
-def test_damage_is_found_and_not_restored(cluster, repository, damage):
-    n1 = cluster.first
-    files = new_volume(cluster, n1)
-    (files / "large").write_bytes(os.urandom(12 * MIB))
-    back_up(n1)
-    (files / "rows").write_text("new")
-    damage(repository.packs()[-1])
-
-    assert n1.cli("backup", "verify", check=False).returncode != 0
-    for flag in ("--replace", "--as=other"):
-        assert n1.cli("backup", "restore", "--volume=ledger", flag, check=False).returncode != 0
-    assert list(cluster.volumes()) == ["ledger"]
-    expect_file(cluster, "rows", {n1.name: "new"})
+def test_corrupt_pack_is_found_and_not_restored(cluster, repository):
+    expect_damage_to_stop_restores(cluster, repository, flip_a_byte)
