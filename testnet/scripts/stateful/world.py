@@ -65,6 +65,10 @@ class World:
         # Only a running agent removes its cgroups.
         with suppress(Failure):
             self._boot()
+        # The last agent to stop would wait 20 s to unmount a replicated volume without its lease.
+        with ThreadPoolExecutor(len(self.cluster.hosts)) as pool:
+            for host in self.cluster.powered:
+                pool.submit(host.cli, "down", "--stop-tasks", check=False)
 
     @property
     def all_powered(self) -> bool:
@@ -110,7 +114,7 @@ class World:
         }
 
     def listed_volumes(self, host: Host) -> list[dict[str, Any]]:
-        volumes = list(self.clients[host].query("volume", "ls")["items"])
+        volumes = host.listed("volumes")
         for volume in volumes:
             volume["copies"].sort(key=itemgetter("node", "id"))
         return volumes

@@ -62,13 +62,13 @@ def complete_backup(world: World, host: Host) -> Backup:
     names = {copy.name for copy in copies if copy.records}
 
     def reported() -> bool:
-        status = world.clients[host].query("backup", "status")
+        status = host.read("backups/status")
         expect("problems", (status.get("problem"), status.get("damage")), (None, None))
         last = {name: status.get("volumes", {}).get(name, {}).get("id") for name in names}
         expect("last good backups", last, dict.fromkeys(names, backup.id))
         return True
 
-    world.wait("`backup status` to report the backup", reported)
+    world.wait("the status to report the backup", reported)
     return backup
 
 
