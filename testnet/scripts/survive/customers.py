@@ -13,6 +13,8 @@ from ..network.floating import ADDRESS
 RECOVERY_TIMEOUT = 120
 CUSTOMERS = 3
 ORDERS_PER_STEP = 60
+# Between two orders of one customer, in seconds.
+PAUSE, LONG_PAUSE = 0.1, 0.5
 
 Order = dict[str, str]
 
@@ -23,6 +25,7 @@ class Customers:
     def __init__(self) -> None:
         self._orders: list[Order] = []
         self._error: Failure | None = None
+        self._pause = PAUSE
 
     def acknowledged(self) -> list[Order]:
         return list(self._orders)
@@ -44,8 +47,17 @@ class Customers:
                 failure.add_note(f"{service}:\n{log.stdout}{log.stderr}")
             raise
 
+    @contextmanager
+    def slowed(self) -> Iterator[None]:
+        """Each order starts a database process, so a long step at the full rate needs a core."""
+        self._pause = LONG_PAUSE
+        try:
+            yield
+        finally:
+            self._pause = PAUSE
+
     def order_until(self, stop: threading.Event) -> None:
-        while not stop.wait(0.1):
+        while not stop.wait(self._pause):
             try:
                 self._orders.append(place_order(ADDRESS, f"item {len(self._orders)}"))
             except Failure as failure:

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ..backups.machines import destroy, replace_hosts
-from ..backups.repositories import install_rclone, s3_repository
+from ..backups.repositories import initialized, install_rclone, s3_repository
 from ..backups.steps import back_up, configure, restore_cluster, wait_for_copies
 from ..common import apt_install, run
 from ..compose.shop import REPLICAS, copy_shop, shop_images
@@ -15,10 +15,11 @@ from .customers import expect_orders, ordering
 
 FILES = ["-f", "compose.yaml", "-f", "compose.replicated.yaml"]
 VOLUME = "shop_orders"
+BASE_IMAGE = "python:3.11-slim"
 
 
 def install():
-    apt_install("buildah", "restic", "runc")
+    apt_install("buildah", "openssl", "restic", "runc")
     install_rclone()
     shop_images()
 
@@ -62,7 +63,9 @@ def test_loss_of_one_host_and_of_all(cluster):
     project.files.rmdir()
     copy_shop(project.files.parent)
     project.compose(*FILES, "up", "--wait", "--wait-timeout=120")
-    configure(cluster.first, repository)
+    # Only the build needs it, and the backup would save every image that has a name.
+    cluster.first.cli("image", "rm", "--all-nodes", BASE_IMAGE)
+    configure(cluster.first, initialized(repository))
 
     with ordering() as customers:
         wait_for_copies(cluster, VOLUME)
@@ -75,7 +78,8 @@ def test_loss_of_one_host_and_of_all(cluster):
         expect_orders(customers.acknowledged())
 
         before_backup = customers.acknowledged()
-        assert VOLUME in back_up(survivor)["volumes"]
+        with customers.slowed():
+            assert VOLUME in back_up(survivor)["volumes"]
         customers.wait_for_orders(survivor)
         expect_orders(customers.acknowledged())
         replace_hosts(cluster, 2)
