@@ -28,9 +28,10 @@ from .steps import (
 
 JOBS_READ = "starling_store_jobs_read_total"
 LISTINGS = "starling_store_listings_total"
-IDLE_CONTAINERS = 100
 FINISHED_JOBS = 100
-UNRELATED_JOBS = 5000
+# The counters are exact, so one read or listing too many is enough to fail a test.
+IDLE_CONTAINERS = 10
+UNRELATED_JOBS = 200
 
 pytestmark = [pytest.mark.breadth, pytest.mark.destroys_cluster]
 
