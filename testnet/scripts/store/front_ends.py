@@ -12,6 +12,8 @@ from .views import APP_VIEWS, DEPLOYMENT_VIEWS, SERVICE_VIEWS, TASK_VIEWS
 # Settings that most owners cannot express.
 OPEN_FILES = 777
 PRIORITY = 40
+MONITOR = "100ms"
+SHORT_MONITOR = f"--update-monitor={MONITOR}"
 
 
 @dataclass
@@ -49,14 +51,14 @@ class FrontEnd:
     def update(self, release: Release) -> Release:
         """Change what this front end can change, and return the result."""
         flags = ["--ack=local", f"--image={release.image}", f"--env=MODE={release.mode}"]
-        flags += [f"--ulimit=nofile={OPEN_FILES}", f"--priority={PRIORITY}"]
+        flags += [f"--ulimit=nofile={OPEN_FILES}", f"--priority={PRIORITY}", SHORT_MONITOR]
         self.host.cli("update", "-d", *flags, self.name, "--", *release.command(self.name))
         return release
 
 
 class Cli(FrontEnd):
     def create(self) -> None:
-        flags = ["-d", "--replicas=1", "--update-monitor=100ms"]
+        flags = ["-d", "--replicas=1", SHORT_MONITOR]
         self.host.cli("run", *flags, *V1.run_args(self.name))
 
     def roll_back(self) -> None:
@@ -72,7 +74,7 @@ class Cli(FrontEnd):
 
 class Swarm(FrontEnd):
     def create(self) -> None:
-        self.docker("service", "create", "-d", "--update-monitor=100ms", *V1.run_args(self.name))
+        self.docker("service", "create", "-d", SHORT_MONITOR, *V1.run_args(self.name))
 
     def scale(self, replicas: int) -> None:
         self.docker("service", "scale", "-d", f"{self.name}={replicas}")
@@ -102,6 +104,7 @@ class Compose(FrontEnd):
             "command": V1.command(self.name),
             "environment": {"MODE": V1.mode},
             "restart": "always",
+            "deploy": {"update_config": {"monitor": MONITOR}},
         }
         files = {"compose.yaml": json.dumps({"services": {name: service}})}
         return ["compose", "-f", f"{self.cluster.write(project, files)}/compose.yaml"]

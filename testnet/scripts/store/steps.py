@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ..cluster import ALL_CLIENTS, Cluster, install_clients
-from ..common import apt_install, run, wait_until
+from ..common import apt_install, expect, run, wait_until
 from ..common.hosts import Host
 from ..common.images import busybox_layer, write_images
 from ..common.recipes import BUSYBOX_CONFIG
@@ -108,7 +108,8 @@ def pod_spec(name: str, release: Release) -> Json:
 
 def deployment(name: str, release: Release = V1, replicas: int = 1) -> Json:
     template = {"metadata": {"labels": {"app": name}}, "spec": pod_spec(name, release)}
-    return workload("Deployment", template, replicas=replicas)
+    # By default an update observes each new pod for 5 s.
+    return workload("Deployment", template, replicas=replicas, minReadySeconds=1)
 
 
 def values(kind: str, name: str, data: dict[str, str]) -> Json:
@@ -178,8 +179,9 @@ def mounted(cluster: Cluster, name: str) -> list[dict[str, str]]:
 
 def containers(cluster: Cluster, host: Host | None = None) -> dict[str, Any]:
     """Return the name and the state of every container, by id."""
-    rows = cluster.docker(host).rows("ps", "-a", "--no-trunc")
-    return {row["ID"]: (row["Names"], row["State"]) for row in rows}
+    status, rows = cluster.docker(host).request("GET", "/containers/json?all=1")
+    expect(f"status of the listing {rows}", status, 200)
+    return {row["Id"]: (",".join(row["Names"]).lstrip("/"), row["State"]) for row in rows}
 
 
 @contextmanager

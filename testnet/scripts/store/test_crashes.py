@@ -13,6 +13,7 @@ from .steps import (
     TIMEOUT,
     V1,
     V2,
+    containers,
     content,
     deployment,
     mounted,
@@ -79,12 +80,12 @@ def crash_at_each_append(cluster, prefix, prepare, request, state, old, new):
     pytest.fail("the request never succeeded")
 
 
-def find(cluster, kind, name):
-    return cluster.kubectl().get(kind, "-l", f"app={name}")["items"]
+def find(cluster, resource, name):
+    return cluster.kubectl().read(resource, f"?labelSelector=app%3D{name}")["items"]
 
 
 def jobs(cluster, name):
-    return [job for job in cluster.first.items("jobs", "-a") if job["name"] == name]
+    return [job for job in cluster.first.listed("jobs", all="true") if job["name"] == name]
 
 
 @pytest.mark.parametrize(
@@ -104,7 +105,7 @@ def test_deployment(cluster, verb, old, new):
             pod_release(item["spec"]["template"]) for item in find(cluster, "deployments", name)
         ]
         specs = [
-            cluster.first.json("inspect", job["id"])[0]
+            cluster.first.read(f"jobs/{job['id']}")
             for job in jobs(cluster, name)
             if job["state"] != "stopped"
         ]
@@ -131,13 +132,11 @@ def test_secret_with_a_user(cluster, verb, old, new):
             kubectl("delete", "secret", name, "--ignore-not-found", "--wait=false")
 
     def prepare(name):
-        write(old, name)
-        kubectl.apply(user_of("Secret", name))
+        secrets = [values("Secret", name, old)] if old else []
+        kubectl.apply(*secrets, user_of("Secret", name))
 
     def state(name):
-        stored = [
-            secret for secret in cluster.first.items("secret", "ls") if name in secret["name"]
-        ]
+        stored = [secret for secret in cluster.first.listed("secrets") if name in secret["name"]]
         return (
             list(map(content, find(cluster, "secrets", name))),
             bool(stored),
@@ -159,7 +158,8 @@ def test_container_removal(cluster):
         assert docker.exit_code("run", "--name", name, V1.image, "sh", "-c", "exit 7") == 7
 
     def state(name):
-        return docker.column("State", "ps", "-a"), [job["exit_code"] for job in jobs(cluster, name)]
+        states = [state for _, state in containers(cluster).values()]
+        return states, [job["exit_code"] for job in jobs(cluster, name)]
 
     remove = partial(docker.cli, "rm", "-f")
     crash_at_each_append(cluster, "exited", prepare, remove, state, (["exited"], [7]), ([], []))

@@ -69,6 +69,39 @@ def test_two_sockets_cannot_create_one_name(cluster):
     assert outside.column("Names", "ps", "-a") == ["client", *names]
 
 
+def test_garbage_collection_spares_containers_and_kubernetes_jobs(cluster):
+    """An agent collects every 30 s from its start, so this precedes the tests that restart it."""
+    host, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
+    docker.cli("run", "-d", "--name", "kept", V1.image, "sh", "-c", "echo row >/file; exit 7")
+    assert docker.output("wait", "kept") == "7"
+    # Reading the files continues the container with another job.
+    docker.cli("cp", "kept:/file", cluster.scratch / "before")
+    kubectl("create", "job", "done", f"--image={V1.image}", "--", "true")
+    kubectl("wait", "--for=condition=Complete", "job/done")
+    host.cli("run", "--name", "collected", V1.image, "true")
+    assert host.read("jobs/collected")
+    ids = {job["id"] for job in host.json("jobs", "-a")["items"] if job["name"] != "collected"}
+    # The limit is 100,000 tasks.
+    for name in (f"array{index}" for index in range(5)):
+        host.cli("run", "-d", "--name", name, "--array=20000", "--cpus=999", V1.image, "true")
+        host.cli("stop", name)
+
+    def collected():
+        # Unlike a listing, this does not count the tasks of the arrays.
+        return native.request("GET", "/v1/jobs/collected")[0] == 404
+
+    native = Client(install_tools(), host.socket, cluster.scratch / "native")
+    wait_until("garbage collection", collected, 90)
+    jobs = {job["id"]: job["name"] for job in host.listed("jobs", all="true")}
+    assert "collected" not in jobs.values()
+    assert ids <= jobs.keys()
+    state = docker.output("inspect", "-f", "{{.State.Status}} {{.State.ExitCode}}", "kept")
+    assert state == "exited 7"
+    docker.cli("cp", "kept:/file", cluster.scratch / "after")
+    assert (cluster.scratch / "after").read_text() == "row\n"
+    assert kubectl.get("job", "done")["status"]["succeeded"] == 1
+
+
 @pytest.mark.parametrize("exits", ["while_down", "afterwards"])
 def test_automatic_removal_survives_an_agent_restart(cluster, exits):
     host = cluster.first
@@ -88,30 +121,3 @@ def test_automatic_removal_survives_an_agent_restart(cluster, exits):
     # No Docker request may be needed to start the removal.
     eventually("the job to be removed", lambda: host.listed("jobs", all="true"), [])
     assert containers(cluster) == {}
-
-
-def test_garbage_collection_spares_containers_and_kubernetes_jobs(cluster):
-    host, docker, kubectl = cluster.first, cluster.docker(), cluster.kubectl()
-    docker.cli("run", "-d", "--name", "kept", V1.image, "sh", "-c", "echo row >/file; exit 7")
-    assert docker.output("wait", "kept") == "7"
-    # Reading the files continues the container with another job.
-    docker.cli("cp", "kept:/file", cluster.scratch / "before")
-    kubectl("create", "job", "done", f"--image={V1.image}", "--", "true")
-    kubectl("wait", "--for=condition=Complete", "job/done")
-    host.cli("run", "--name", "collected", V1.image, "true")
-    ids = {job["id"] for job in host.json("jobs", "-a")["items"] if job["name"] != "collected"}
-    # The limit is 100,000 tasks.
-    for name in (f"array{index}" for index in range(5)):
-        host.cli("run", "-d", "--name", name, "--array=20000", "--cpus=999", V1.image, "true")
-        host.cli("stop", name)
-
-    def collected():
-        jobs = {job["id"]: job["name"] for job in host.listed("jobs", all="true")}
-        return "collected" not in jobs.values() and jobs
-
-    assert ids <= wait_until("garbage collection", collected, 90, 3).keys()
-    state = docker.output("inspect", "-f", "{{.State.Status}} {{.State.ExitCode}}", "kept")
-    assert state == "exited 7"
-    docker.cli("cp", "kept:/file", cluster.scratch / "after")
-    assert (cluster.scratch / "after").read_text() == "row\n"
-    assert kubectl.get("job", "done")["status"]["succeeded"] == 1

@@ -2,13 +2,14 @@
 
 import json
 import re
-from collections import defaultdict
+import time
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass
 
 from ..cluster import Cluster
-from ..common import Failure, wait_until
+from ..common import Failure, expect, wait_until
 from ..common.hosts import Host
 from ..frameworks.wire import Json
 from ..kubernetes.kubectl import is_ready
@@ -130,6 +131,24 @@ class Expected:
     outcomes: Sequence[list[Release]]
 
 
+def wait_until_settled(cluster: Cluster, expected: Mapping[str, Expected]) -> None:
+    """Wait until the expected replicas run and every agent counts them. This starts no client."""
+
+    def settled() -> bool:
+        table, counts = processes(cluster), {}
+        for name, wanted in expected.items():
+            actual = [process.release for process in table if process.workload == name]
+            expect(f"{name} may run {_text(actual)}", actual in (wanted.outcomes or [[]]), True)
+            counts[name] = len(actual)
+        for host in cluster.hosts:
+            tasks = host.listed("tasks")
+            known = Counter(task["job_name"] for task in tasks if task["state"] == "running")
+            expect(f"replicas known to {host.name}", {name: known[name] for name in counts}, counts)
+        return True
+
+    wait_until("the replicas", settled, TIMEOUT)
+
+
 class Checker:
     """Collects disagreements, so that one wrong view does not hide the rest of a table."""
 
@@ -158,8 +177,15 @@ class Checker:
             pending = {key: text for key, text in found.items() if key not in self._failures}
             return not pending
 
+        deadline = time.monotonic() + TIMEOUT
+        # A comparison starts two dozen clients, so it waits until it is likely to succeed.
+        failed = {name for name, _ in self._failures}
         with suppress(Failure):
-            wait_until(step, agreed, TIMEOUT)
+            wait_until_settled(
+                self._cluster, {name: expected[name] for name in expected.keys() - failed}
+            )
+        with suppress(Failure):
+            wait_until(step, agreed, deadline - time.monotonic())
         self._failures |= {key: f"after {step}, {text}" for key, text in pending.items()}
 
     def _differences(
