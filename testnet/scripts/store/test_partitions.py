@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from ..common import expect, wait_until
 from ..data.steps import isolated
 from ..kubernetes.kubectl import manifest
@@ -32,14 +30,19 @@ from .views import (
     TASK_VIEWS,
     Checker,
     Expected,
-    expect_deployment,
+    wait_until_settled,
 )
 
 
+def create_everywhere(cluster, deployments, *documents):
+    """Apply the documents, and wait until every host knows a replica of each of the Deployments."""
+    cluster.kubectl().apply(*documents)
+    wait_until_settled(cluster, dict.fromkeys(deployments, Expected(DEPLOYMENT_VIEWS, [[V1]])))
+
+
 def apply_on_each_side(cluster, minority, majority):
-    writes = [(cluster.first, document) for document in minority]
-    writes += [(cluster.hosts[1], document) for document in majority]
-    concurrently(lambda write: cluster.kubectl(write[0]).apply(write[1]), writes)
+    sides = zip(cluster.hosts[:2], (minority, majority), strict=True)
+    concurrently(lambda side: cluster.kubectl(side[0]).apply(*side[1]), sides)
 
 
 def expect_conflict(cluster, name):
@@ -57,21 +60,30 @@ def expect_containers(cluster, expected):
     )
 
 
-def test_one_edit_of_a_deployment_wins_whole(cluster):
+def test_deployments_merge_changes_of_both_sides(cluster):
+    """One edit wins whole, an edit wins over a deletion, and a ConfigMap reaches its user."""
     # Hashes break ties, so one Deployment could pass by chance.
     names = [f"web{index}" for index in range(4)]
+    create_everywhere(cluster, [*names, "edited"], *map(deployment, [*names, "edited"]))
+    with isolated(cluster, cluster.first):
+        # This changes the document once more than the job.
+        cluster.kubectl()("annotate", "deployment", names[0], "side=minority")
+        minority = [deployment(name, V2, replicas=2) for name in names]
+        minority += [deployment("edited", V2), user_of("ConfigMap", "waiting")]
+        majority = [deployment(name, V3) for name in names]
+        majority += [values("ConfigMap", "waiting", {"a": "1"})]
+        apply_on_each_side(cluster, minority, majority)
+        cluster.kubectl(cluster.hosts[1])("delete", "deployment/edited")
+        assert running(cluster, "waiting") == []
+    outcomes = dict.fromkeys(names, ([V2] * 2, [V3])) | {"edited": [[V2]], "waiting": [[V1]]}
     with Checker(cluster) as checker:
-        cluster.kubectl().apply(*map(deployment, names))
-        checker.check("create", dict.fromkeys(names, Expected(DEPLOYMENT_VIEWS, [[V1]])))
-        with isolated(cluster, cluster.first):
-            # This changes the document once more than the job.
-            cluster.kubectl()("annotate", "deployment", names[0], "side=minority")
-            minority = [deployment(name, V2, replicas=2) for name in names]
-            apply_on_each_side(cluster, minority, [deployment(name, V3) for name in names])
-        checker.check("healing", dict.fromkeys(names, Expected(DEPLOYMENT_VIEWS, [[V2] * 2, [V3]])))
+        expected = {name: Expected(DEPLOYMENT_VIEWS, outcomes[name]) for name in outcomes}
+        checker.check("healing", expected)
+    assert mounted(cluster, "waiting") == [{"a": "1"}]
 
 
-def test_one_copy_remains_of_what_both_sides_created(cluster):
+def test_both_sides_create_one_name(cluster):
+    """One copy remains of a Deployment, a pod and an app. Containers both remain."""
     views = {
         "twin-deployment": DEPLOYMENT_VIEWS,
         "twin-pod": (*TASK_VIEWS, *POD_VIEWS),
@@ -83,9 +95,10 @@ def test_one_copy_remains_of_what_both_sides_created(cluster):
         pod = manifest("Pod", "twin-pod", spec=pod_spec("twin-pod", release))
         cluster.kubectl(host).apply(deployment("twin-deployment", release), pod)
         marathon(host, "POST", "apps", app("twin-app", release)).expect("creating the app", 201)
+        return cluster.docker(host).output("run", "-d", *V1.run_args("twin-container"))
 
     with isolated(cluster, cluster.first):
-        concurrently(create, [(cluster.first, V1), (cluster.hosts[1], V2)])
+        ids = concurrently(create, [(cluster.first, V1), (cluster.hosts[1], V2)])
         eventually("both copies", lambda: [len(running(cluster, name)) for name in views], [2] * 3)
     with Checker(cluster) as checker:
         checker.check("healing", {name: Expected(views[name], [[V1], [V2]]) for name in views})
@@ -95,40 +108,16 @@ def test_one_copy_remains_of_what_both_sides_created(cluster):
         marathon(cluster.first, "DELETE", "apps/twin-app?force=true").expect("the deletion", 200)
         checker.check("deletion", {name: Expected(views[name], []) for name in views})
 
+    def twins():
+        listings = (containers(cluster, host).items() for host in cluster.hosts)
+        # The tasks of a deleted app remain as exited containers.
+        return [{key: row for key, row in rows if "twin-app" not in row[0]} for rows in listings]
 
-def test_containers_of_one_name_both_remain(cluster):
-    def run(host):
-        return cluster.docker(host).output("run", "-d", *V1.run_args("twin-container"))
-
-    with isolated(cluster, cluster.first):
-        ids = concurrently(run, cluster.hosts[:2])
-    eventually(
-        "both containers",
-        lambda: [set(containers(cluster, host)) for host in cluster.hosts],
-        [set(ids)] * 3,
-    )
+    eventually("both containers", lambda: list(map(set, twins())), [set(ids)] * 3)
     expect_conflict(cluster, "twin-container")
     assert running(cluster, "twin-container") == [V1] * 2
     cluster.docker().cli("rm", "-f", ids[0])
-    expect_containers(cluster, {ids[1]: ("twin-container", "running")})
-
-
-def test_edit_wins_over_deletion(cluster):
-    cluster.kubectl().apply(deployment("edited"))
-    expect_deployment(cluster, "create", "edited", [V1])
-    with isolated(cluster, cluster.first):
-        cluster.kubectl().apply(deployment("edited", V2))
-        cluster.kubectl(cluster.hosts[1])("delete", "deployment/edited")
-    expect_deployment(cluster, "healing", "edited", [V2])
-
-
-def test_deployment_starts_with_a_config_map_from_the_other_side(cluster):
-    with isolated(cluster, cluster.first):
-        config = values("ConfigMap", "waiting", {"a": "1"})
-        apply_on_each_side(cluster, [user_of("ConfigMap", "waiting")], [config])
-        assert running(cluster, "waiting") == []
-    expect_deployment(cluster, "healing", "waiting", [V1])
-    assert mounted(cluster, "waiting") == [{"a": "1"}]
+    eventually("the other container", twins, [{ids[1]: ("twin-container", "running")}] * 3)
 
 
 def test_keys_merge_as_a_whole(cluster):
@@ -142,10 +131,9 @@ def test_keys_merge_as_a_whole(cluster):
         for kind in ("Secret", "ConfigMap")
         for keys, sides in changes.items()
     ]
-    for kind, name, _ in rows:
-        cluster.kubectl().apply(values(kind, name, old), user_of(kind, name))
-    with Checker(cluster) as checker:
-        checker.check("create", {name: Expected(DEPLOYMENT_VIEWS, [[V1]]) for _, name, _ in rows})
+    users = [user_of(kind, name) for kind, name, _ in rows]
+    originals = [values(kind, name, old) for kind, name, _ in rows]
+    create_everywhere(cluster, [name for _, name, _ in rows], *originals, *users)
     with isolated(cluster, cluster.first):
         minority = [values(kind, name, sides[0]) for kind, name, sides in rows]
         majority = [values(kind, name, sides[1]) for kind, name, sides in rows]
@@ -154,7 +142,7 @@ def test_keys_merge_as_a_whole(cluster):
     def merged():
         for kind, name, sides in rows:
             for host in cluster.hosts:
-                winner = content(cluster.kubectl(host).get(kind, name))
+                winner = content(cluster.kubectl(host).read(f"{kind.lower()}s", f"/{name}"))
                 expect(f"{winner} is one side's {name}", winner in sides, True)
                 expect(f"the files of {name}", mounted(cluster, name), [winner])
         return True
@@ -165,31 +153,39 @@ def test_keys_merge_as_a_whole(cluster):
     eventually(
         "the pods to stop", lambda: any(running(cluster, name) for _, name, _ in rows), False
     )
-    cluster.kubectl().apply(*(user_of(kind, name) for kind, name, _ in rows))
+    cluster.kubectl().apply(*users)
     wait_until("new pods to have one side's content", merged, TIMEOUT)
 
 
-@pytest.mark.parametrize("late", ["rename", "removal"])
-def test_late_change_leaves_a_newer_container_intact(cluster, late):
+def test_late_changes_leave_newer_containers_intact(cluster):
+    """The last change of the minority to an old container is a rename, or a removal."""
     minority, majority = map(cluster.docker, cluster.hosts[:2])
-    old = majority.output("create", *V1.run_args("old"))
-    expect_containers(cluster, {old: ("old", "created")})
-    with isolated(cluster, cluster.first):
-        majority.cli("rm", old)
-        new = majority.output("run", "-d", *V2.run_args("new"))
+    changes = ("rename", "removal")
+    old = {late: majority.output("create", *V1.run_args(f"old-{late}")) for late in changes}
+    expect_containers(cluster, {old[late]: (f"old-{late}", "created") for late in changes})
+
+    def replace(late):
+        majority.cli("rm", old[late])
+        new = majority.output("run", "-d", *V2.run_args(f"new-{late}"))
         # The side with more changes wins a conflict.
         for index in range(4):
-            minority.cli("rename", old, f"renamed{index}")
+            minority.cli("rename", old[late], f"{late}{index}")
         if late == "removal":
-            minority.cli("rm", old)
+            minority.cli("rm", old[late])
+        return f"new-{late}", new
+
+    with isolated(cluster, cluster.first):
+        new = dict(map(replace, changes))
         # A host that lists this container has all of the minority's changes.
         last = minority.output("create", *V1.run_args("last"))
 
     def listed():
         listings = [containers(cluster, host) for host in cluster.hosts]
-        return [last in listing and listing.get(new) for listing in listings]
+        return [last in listing and list(map(listing.get, new.values())) for listing in listings]
 
-    eventually("the new container", listed, [("new", "running")] * 3)
-    assert running(cluster, "new") == [V2]
-    minority.cli("rm", "-f", "new")
-    eventually("the new container to stop", lambda: running(cluster, "new"), [])
+    eventually("the new containers", listed, [[(name, "running") for name in new]] * 3)
+    assert [running(cluster, name) for name in new] == [[V2]] * 2
+    minority.cli("rm", "-f", *new)
+    eventually(
+        "the new containers to stop", lambda: [running(cluster, name) for name in new], [[]] * 2
+    )
