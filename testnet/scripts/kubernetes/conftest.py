@@ -69,9 +69,12 @@ def target(request: pytest.FixtureRequest, cluster: Cluster, server: str) -> Ite
     kubectl = replace(kubectl, namespace=name)
     target = Target(cluster.hosts, kubectl, cluster.scratch / kubectl.namespace, real)
     target.scratch.mkdir()
-    kubectl("create", "namespace", kubectl.namespace)
     if real:
+        kubectl("create", "namespace", name)
         kubectl.wait("create", "serviceaccount/default")
+    else:
+        namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
+        kubectl.request("POST", "/api/v1/namespaces", namespace).expect("the namespace", 201)
     yield target
     if not request.node.stash.get(PASSED, False):
         print(kubectl.run("get", "pods", "-o", "wide", check=False).stdout)

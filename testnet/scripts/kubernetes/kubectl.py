@@ -115,6 +115,10 @@ class Kubectl:
     def names(self, *args: str) -> list[str]:
         return sorted(it["metadata"]["name"] for it in self.get(*args)["items"])
 
+    def listed(self, resource: str, query: str = "") -> list[str]:
+        """Return what `names` does, without starting kubectl."""
+        return sorted(item["metadata"]["name"] for item in self.read(resource, query)["items"])
+
     def table(self, *args: str) -> list[dict[str, str]]:
         """Return the rows that `kubectl get` prints, up to the first cell that has a space."""
         header, *rows = (line.split() for line in self("get", *args).splitlines())

@@ -118,7 +118,7 @@ def test_web_example(target: Target) -> None:
     after = kubectl.ready_pods("web", 2)
     expect("pods after the same apply", _uids(after), _uids(pods))
     kubectl("delete", "-f", WEB)
-    eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
+    eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
 
 
 @pytest.mark.breadth
@@ -151,7 +151,7 @@ def test_rollout(target: Target) -> None:
     kept = _uids(kubectl.ready_pods("app", 2)) & _uids(pods)
     expect("pods that remain after one is deleted", kept, _uids(pods[1:]))
     kubectl("scale", "deployment/app", "--replicas=0")
-    eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
+    eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
     eventually("the tasks to stop", target.tasks, [])
     kubectl("scale", "deployment/app", "--replicas=1")
     settle(1, "2")
@@ -177,7 +177,7 @@ def test_jobs(target: Target) -> None:
     expect("failed pods", ends, [("Failed", 7)])
     expect("the job is described", IMAGE in kubectl("describe", "job", "good"), True)
     kubectl("delete", "job", "good", "bad")
-    eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
+    eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
 
 
 @pytest.mark.breadth

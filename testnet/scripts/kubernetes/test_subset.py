@@ -329,7 +329,7 @@ def test_healing(target: Target) -> None:
     victim.power_off()
 
     def healed() -> set[str]:
-        pods = [it for it in kubectl.get("pods")["items"] if is_ready(it)]
+        pods = [it for it in kubectl.read("pods")["items"] if is_ready(it)]
         expect("ready pods", len(pods), 6)
         expect("a ready pod is on the lost node", victim.name in nodes_of(pods), False)
         return {it["metadata"]["name"] for it in pods}

@@ -38,34 +38,6 @@ def test_existing_volume_outlives_its_claim(target):
         kubectl("delete", "pvc", "--all")
 
 
-@pytest.mark.destroys_cluster
-def test_pod_keeps_its_copy_after_a_partition(target):
-    first, second = (target.client("deployer", host) for host in target.hosts[:2])
-    # Any node may create the pod, and must then resolve its image.
-    for host in target.hosts:
-        host.cli("image", "tag", host.load("busybox"), IMAGE)
-    first.apply(database(claim("data")))
-    eventually("the StatefulSet", partial(second.names, "statefulsets"), ["db"])
-    with partitioned(target.hosts[0]):
-        for kubectl in (first, second):
-            kubectl("scale", "statefulset/db", "--replicas=1")
-        second.ready_pods("db", 1)
-        second.sh("db-0", "echo second >/data/rows")
-        # Only the majority creates the claim's volume.
-        stays("the isolated node's running tasks", target.nodes, [], 7)
-    wait_for_members(target.hosts)
-
-    def rows():
-        return {kubectl.sh("db-0", "cat /data/rows") for kubectl in (first, second)}
-
-    eventually("one pod", lambda: (rows(), len(target.tasks())), ({"second"}, 1))
-    written = first.sh("db-0", "echo healed >>/data/rows; cat /data/rows")
-    for _ in range(2):
-        first.delete_pod("db-0")
-        first.ready_pods("db", 1)
-        assert first.sh("db-0", "cat /data/rows") == written
-
-
 def test_scaling_fails_if_a_claim_cannot_be_replicated(target):
     kubectl, data = target.kubectl, claim("data")
     data["spec"] |= {
@@ -139,3 +111,31 @@ def test_storage_classes(cluster, target):
     eventually("only the retained volume", volumes, [volume.name])
     cluster.first.cli("volume", "rm", volume.name)
     eventually("the volume to be removed", volumes, [])
+
+
+@pytest.mark.destroys_cluster
+def test_pod_keeps_its_copy_after_a_partition(target):
+    first, second = (target.client("deployer", host) for host in target.hosts[:2])
+    # Any node may create the pod, and must then resolve its image.
+    for host in target.hosts:
+        host.cli("image", "tag", host.load("busybox"), IMAGE)
+    first.apply(database(claim("data")))
+    eventually("the StatefulSet", partial(second.listed, "statefulsets"), ["db"])
+    with partitioned(target.hosts[0]):
+        for kubectl in (first, second):
+            kubectl("scale", "statefulset/db", "--replicas=1")
+        second.ready_pods("db", 1)
+        second.sh("db-0", "echo second >/data/rows")
+        # Only the majority creates the claim's volume.
+        stays("the isolated node's running tasks", target.nodes, [], 7)
+    wait_for_members(target.hosts)
+
+    def rows():
+        return {kubectl.sh("db-0", "cat /data/rows") for kubectl in (first, second)}
+
+    eventually("one pod", lambda: (rows(), len(target.tasks())), ({"second"}, 1))
+    written = first.sh("db-0", "echo healed >>/data/rows; cat /data/rows")
+    for _ in range(2):
+        first.delete_pod("db-0")
+        first.ready_pods("db", 1)
+        assert first.sh("db-0", "cat /data/rows") == written

@@ -24,7 +24,7 @@ from ..kubectl import (
     template,
     workload,
 )
-from .tools import TOOLS
+from .tools import TOOLS, tools_archive
 
 pytestmark = pytest.mark.breadth
 
@@ -53,6 +53,7 @@ def states(kubectl, name):
 
 def test_probe_kinds(target):
     kubectl = target.kubectl
+    target.hosts[0].cli("image", "load", "-i", tools_archive())
     login = [{"name": "Authorization", "value": f"Basic {b64encode(b'ada:word').decode()}"}]
     passing = {
         "exec": exec_probe("test ! -e /tmp/unready"),

@@ -22,7 +22,8 @@ def test_revisions(target):
     def apply(version, **container):
         container |= {"env": [{"name": "VERSION", "value": version}], **mounts("cache")}
         pods = template("web", IDLE, container, volumes=[{"name": "cache", "emptyDir": {}}])
-        kubectl.apply(workload("Deployment", pods, replicas=2))
+        # By default an update observes each new pod for 5 s.
+        kubectl.apply(workload("Deployment", pods, replicas=2, minReadySeconds=1))
 
     def expect_revision(version, revision, history):
         kubectl.rollout("deployment/web")

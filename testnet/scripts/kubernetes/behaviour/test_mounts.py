@@ -108,7 +108,7 @@ def test_sub_paths(target):
     links = {"absolute": "absolute", "relative": "relative", "below": "absolute/new"}
     kubectl.apply(*(user(name, path) for name, path in links.items()), user("control", "a/b"))
     kubectl.wait_for_phase("control", "Succeeded")
-    succeeded = partial(kubectl.names, "pods", "--field-selector=status.phase=Succeeded")
+    succeeded = partial(kubectl.listed, "pods", "?fieldSelector=status.phase%3DSucceeded")
     stays("pods that ran", succeeded, ["control", "parts"])
     assert [file.name for file in outside.iterdir()] == ["file"]
     pods = f"/api/v1/namespaces/{kubectl.namespace}/pods"
@@ -145,7 +145,7 @@ def test_claim_in_use(target):
     claims = f"/api/v1/namespaces/{kubectl.namespace}/persistentvolumeclaims"
     assert kubectl.status("POST", claims, claim("data"))["code"] == 409
     kubectl("delete", "pod/user")
-    eventually("the claim to be freed", partial(kubectl.names, "pvc"), [])
+    eventually("the claim to be freed", partial(kubectl.listed, "persistentvolumeclaims"), [])
     kubectl.apply(claim("data"))
     assert kubectl.output("next", "ls /data", mounts("data"), volumes=[DATA]) == ""
 

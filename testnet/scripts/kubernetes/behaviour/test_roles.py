@@ -4,10 +4,19 @@ import json
 from base64 import b64encode
 from functools import partial
 
+import pytest
+
 from ..kubectl import IDLE, RBAC, eventually, manifest, pod, template, workload
-from .tools import TOOLS
+from .tools import CURL, curl_archive
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+
+
+@pytest.fixture
+def curl(target):
+    """The container fields of a pod that `call` can use."""
+    target.hosts[0].cli("image", "load", "-i", curl_archive())
+    return {"image": CURL}
 
 
 def rule(verb, resource, group="", **fields):
@@ -31,7 +40,7 @@ def call(kubectl, name, path, body=None, server="kubernetes.default.svc"):
     return int(kubectl.sh(name, curl))
 
 
-def test_service_accounts(target):
+def test_service_accounts(target, curl):
     kubectl = target.client("deployer", limited=True)
     space = kubectl.namespace
     core, rbac = f"/api/v1/namespaces/{space}", f"/apis/{RBAC}/v1/namespaces/{space}"
@@ -46,8 +55,8 @@ def test_service_accounts(target):
         manifest("Role", "reader", rules=rules),
         binding("RoleBinding", "Role/reader", space, "app"),
         *(manifest("Secret", name, stringData={"a": "1"}) for name in ("allowed", "other")),
-        pod("app", IDLE, {"image": TOOLS}, serviceAccountName="app", nodeName="n2"),
-        pod("plain", IDLE, {"image": TOOLS}, nodeName="n2"),
+        pod("app", IDLE, curl, serviceAccountName="app", nodeName="n2"),
+        pod("plain", IDLE, curl, nodeName="n2"),
         pod("without", IDLE, automountServiceAccountToken=False),
     )
     kubectl.wait("condition=Ready", "pods", "--all")
@@ -84,7 +93,7 @@ def test_service_accounts(target):
     eventually("the token to be refused", partial(app, f"{core}/pods"), 401)
 
 
-def test_limited_deployer(target):
+def test_limited_deployer(target, curl):
     admin, limited = target.client("admin"), target.client("deployer", limited=True)
     space = admin.namespace
     role = manifest("ClusterRole", "lister", rules=[rule("list", "pods")])
@@ -100,9 +109,8 @@ def test_limited_deployer(target):
     for path, grant in grants.items():
         assert limited.status("POST", path, grant)["code"] == 403
         admin.request("POST", path, grant).expect(path, 201)
-    tools = {"image": TOOLS}
     admin.apply(
-        *(pod(name, IDLE, tools, serviceAccountName=name, nodeName="n2") for name in accounts)
+        *(pod(name, IDLE, curl, serviceAccountName=name, nodeName="n2") for name in accounts)
     )
     admin.wait("condition=Ready", "pods", "--all")
     eventually("the cluster role", partial(call, admin, "wide", "/api/v1/pods"), 200)

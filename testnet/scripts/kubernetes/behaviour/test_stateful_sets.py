@@ -43,7 +43,7 @@ def test_ordered_pods(target):
     )
 
     def versions():
-        pods = kubectl.get("pods")["items"]
+        pods = kubectl.read("pods")["items"]
         return "".join(pod["spec"]["containers"][0]["env"][0]["value"] for pod in pods)
 
     def release(name, expected):
@@ -103,7 +103,7 @@ def test_ordered_pods(target):
     stops = [kubectl.sh(name, "cat /data/stopped").split() for name in ("db-2", "db-1")]
     assert float(stops[0][1]) <= float(stops[1][0]), "db-1 was stopped before db-2 had ended"
     kubectl("delete", "statefulset/db")
-    eventually("the pods to be deleted", partial(kubectl.names, "pods"), [])
+    eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
     assert kubectl.uids("pvc") == claims
 
 
@@ -119,7 +119,7 @@ def test_parallel_pods(target):
             "StatefulSet", pods, replicas=2, serviceName="peers", podManagementPolicy="Parallel"
         ),
     )
-    running = partial(kubectl.names, "pods", "--field-selector=status.phase=Running")
+    running = partial(kubectl.listed, "pods", "?fieldSelector=status.phase%3DRunning")
     eventually("both pods", running, NAMES[:2])
     addresses = [pod["status"]["podIP"] for pod in kubectl.get("pods")["items"]]
 

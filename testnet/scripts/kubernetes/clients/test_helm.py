@@ -89,7 +89,6 @@ def sql(kubectl, statement):
 
 @pytest.fixture
 def shop(load_image):
-    load_image("nginx", DEFAULT_IMAGE)
     load_image("postgres", "postgres:15")
     return CHARTS / "shop"
 
@@ -146,7 +145,7 @@ def test_traefik(target):
     # The built-in proxy would serve the Ingress without its controller's authentication.
     helm.wait("uninstall", "traefik")
     assert "traefik" not in kubectl.names("ingressclasses")
-    eventually("Traefik to end", partial(kubectl.names, "pods"), ["site"])
+    eventually("Traefik to end", partial(kubectl.listed, "pods"), ["site"])
     kubectl("create", "ingress", "control", "--rule=built-in.test/*=site:80")
     eventually("the built-in proxy", partial(pages, "built-in.test"), {"site\n"})
     assert {reply.status for reply in replies("traefik.test")} == {404}

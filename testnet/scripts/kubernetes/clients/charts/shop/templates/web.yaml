@@ -17,8 +17,9 @@ spec:
         checksum/page: {{ sha256sum .Values.edition }}
     spec:
       containers:
-        - name: nginx
-          image: nginx:1.16.0
+        - name: httpd
+          image: busybox:1.37
+          command: [sh, -ec, "trap exit TERM; httpd -f -h /www & wait"]
           ports:
             - {name: http, containerPort: 80}
           readinessProbe:
@@ -26,7 +27,7 @@ spec:
             periodSeconds: 1
           volumeMounts:
             # Only a new pod sees a change of a subPath.
-            - {name: page, mountPath: /usr/share/nginx/html/index.html, subPath: index.html}
+            - {name: page, mountPath: /www/index.html, subPath: index.html}
       volumes:
         - {name: page, configMap: {name: page}}
 ---
