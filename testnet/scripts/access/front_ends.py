@@ -113,6 +113,8 @@ def _reply(result: Result, errors: list[str]) -> Reply:
 class FrontEnd(ABC):
     # The fields of a workload that it cannot express.
     lacks: tuple[str, ...] = KUBERNETES_ONLY
+    # How many workloads it can submit at a time.
+    concurrency = 8
 
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
@@ -258,6 +260,7 @@ class Marathon(FrontEnd):
 
 class Mesos(FrontEnd):
     lacks = (*KUBERNETES_ONLY, "memory_limit")
+    concurrency = 1
 
     @cached_property
     def _framework(self) -> Raw:
@@ -286,6 +289,7 @@ class Mesos(FrontEnd):
 
 class Docker(FrontEnd):
     lacks = (*KUBERNETES_ONLY, "route", "process")
+    concurrency = 1
 
     def submit(self, name: str, workload: Workload) -> Reply:
         flags = [f"--{flag}={text}" for flag, text in workload.flags().items()]

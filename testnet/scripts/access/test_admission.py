@@ -17,6 +17,7 @@ from ..frameworks.wire import Json, request
 from ..kubernetes.kubectl import DEFAULT_CLASS, IMAGE, as_list, manifest, pod
 from ..network.lab import ACME_DIRECTORY
 from ..shares.share import nfs_pod, persistent_volume, share_claim
+from ..store.steps import concurrently
 from ..volumes.steps import eventually
 from .front_ends import (
     FRONT_ENDS,
@@ -214,12 +215,16 @@ def test_table(request: pytest.FixtureRequest, lab: Lab, kind: type[FrontEnd], r
     front_end = kind(request.getfixturevalue(row.namespace))
     submit(front_end, row.allowed)
     problems = []
-    for workload in filter(kind.expresses, row.refused):
+
+    def attempt(workload: Workload) -> None:
         try:
             reply = front_end.submit(f"refused{next(numbers)}", workload)
             front_end.expect_refusal(str(workload.changes()), reply, row.status)
         except Failure as failure:
             problems.append(str(failure))
+
+    # The refusal of a port with a listener takes a second.
+    concurrently(attempt, filter(kind.expresses, row.refused), kind.concurrency)
     if problems:
         raise Failure("\n".join(problems))
     expect("jobs of refused requests", job_ids(lab, ("refused",)), [])
