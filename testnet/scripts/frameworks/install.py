@@ -2,6 +2,7 @@
 
 import shutil
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from ..common import apt_install, cached, expect, run
@@ -50,6 +51,7 @@ class Clients:
         return Clients(python_path, self.node_path, programs)
 
 
+@cache
 def install_clients() -> Clients:
     apt_install("gcc", "python3-dev", "python3-venv")
     if not shutil.which("npm"):
@@ -60,6 +62,7 @@ def install_clients() -> Clients:
     return Clients(python_path, node_path, PROGRAMS)
 
 
+@cache
 def install_go_client() -> Path:
     """Return the program that is built from `GO_SOURCE`."""
     apt_install(*GO_PACKAGES)

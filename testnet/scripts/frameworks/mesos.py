@@ -76,13 +76,17 @@ class Mesos:
         self.zk_url = f"zk://{','.join(node.zk for node in nodes)}/mesos"
         # Unwound after each test.
         self.cleanup = ExitStack()
-        self.token = self.create_token("deployer")
-        self.admin_token = self.create_token("admin")
+        self.token, self.admin_token = (
+            self._wait_until_accepted(nodes[0].post("tokens", {"role": role})["token"])
+            for role in ("deployer", "admin")
+        )
 
     def create_token(self, role: str, *flags: str) -> str:
         """Create a token and wait until every node accepts it."""
         token = self.cli("token", "create", "-q", "--role", role, *flags).stdout.strip()
+        return self._wait_until_accepted(token)
 
+    def _wait_until_accepted(self, token: str) -> str:
         def accepted() -> list[Reply]:
             replies = [request(it.mesos, "GET", "/state", None, bearer(token)) for it in self.nodes]
             return [reply.expect("/state", 200) for reply in replies]
