@@ -1,39 +1,42 @@
 """No test falls between the shards, and the report counts what ran."""
 
+import json
 import sys
 from collections import Counter
-from functools import cache
+
+import pytest
 
 from ..common import run
 from ..common.suite import SCRIPTS
 from .budgets import Cost, read_budgets, read_costs, rows
 from .shards import SHARDS
 
-PYTEST = [sys.executable, "-B", "-m", "pytest", "-p", "no:cacheprovider"]
+EVERYTHING, BREADTH = "-m=not on_request", "-m=breadth"
 # They test data loss, fencing, failover or restore.
 ALWAYS_WHOLE = {"backups", "data", "replication", "stateful", "survive", "volumes"}
 
 
-@cache
-def collected(*options):
-    output = run(*PYTEST, SCRIPTS, "--collect-only", "--assert=plain", "-qq", *options).stdout
-    return {line for line in output.splitlines() if "::" in line}
+@pytest.fixture(scope="module")
+def collected():
+    options = [EVERYTHING, BREADTH, *(f"--shard={shard}" for shard in SHARDS)]
+    argv = [sys.executable, "-B", "-m", "scripts.gate.collect", *options]
+    output = run(*argv, cwd=SCRIPTS.parent, timeout=120 * len(options)).stdout
+    return {option: set(tests) for option, tests in json.loads(output).items()}
 
 
 def suites(tests):
     return {test.split("/")[1] for test in tests}
 
 
-def test_shards_together_hold_every_test():
-    everything = collected("-m", "not on_request")
-    breadth = collected("-m", "breadth")
-    runs = Counter(test for shard in SHARDS for test in collected(f"--shard={shard}"))
+def test_shards_together_hold_every_test(collected):
+    everything, breadth = collected[EVERYTHING], collected[BREADTH]
+    runs = Counter(test for shard in SHARDS for test in collected[f"--shard={shard}"])
     assert breadth and breadth < everything
     assert runs == {test: 1 if test in breadth else len(SHARDS) for test in everything}
 
 
-def test_data_safety_always_runs():
-    assert suites(collected("-m", "breadth")).isdisjoint(ALWAYS_WHOLE)
+def test_data_safety_always_runs(collected):
+    assert suites(collected[BREADTH]).isdisjoint(ALWAYS_WHOLE)
 
 
 def test_every_suite_has_a_budget():
