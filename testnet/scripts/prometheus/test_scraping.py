@@ -130,40 +130,28 @@ def cluster_setup():
     return Setup(hosts=[HttpsHost] * 3, install=install, prepare=start_prometheus)
 
 
-def start_web(host):
-    host.cli("run", "-d", "--name", "web", "--replicas", "3", "--exec", "--", "sleep", "1h")
-    wait_until("the replicas", lambda: host.read("status")["tasks_running"] == 3)
-
-
-def start_web_and_busy(host):
-    start_web(host)
-    loop = ["sh", "-c", "while :; do :; done"]
-    host.cli("run", "-d", "--name", "busy", "--cpus", "0.2", "--exec", "--", *loop)
-    wait_for_series("container_last_seen", ["starling_job"], [["busy"], *[["web"]] * 3])
-
-
 def test_discovery_finds_every_node(cluster):
     wait_for_targets(NODES)
     wait_for_series("starling_nodes_known == 3", ["node"], [[node] for node in NODES])
 
 
-def test_each_task_is_reported_by_its_own_node(cluster):
-    start_web(cluster.first)
-    tasks = cluster.first.items("ps", "web")
+def test_series_follow_tasks_from_start_to_removal(cluster):
+    host = cluster.first
+    host.cli("run", "-d", "--name", "web", "--replicas", "3", "--exec", "--", "sleep", "1h")
+    wait_until("the replicas", lambda: host.read("status")["tasks_running"] == 3)
+    # Each task is reported by its own node.
+    tasks = host.items("ps", "web")
     expected = [[task["task"], task["node_name"], "default", "web"] for task in tasks]
     for name in TASK_SERIES:
         wait_for_series(f"{name} > 0", ["name", "node", "namespace", "starling_job"], expected)
 
-
-def test_cpu_rate_separates_busy_from_idle(cluster):
-    start_web_and_busy(cluster.first)
+    loop = ["sh", "-c", "while :; do :; done"]
+    host.cli("run", "-d", "--name", "busy", "--cpus", "0.2", "--exec", "--", *loop)
+    wait_for_series("container_last_seen", ["starling_job"], [["busy"], *[["web"]] * 3])
     rate = "rate(container_cpu_usage_seconds_total[5s]) > 0.02 < 1.5"
     wait_for_series(rate, ["starling_job"], [["busy"]])
 
-
-def test_series_of_removed_tasks_end(cluster):
-    start_web_and_busy(cluster.first)
-    cluster.first.cli("rm", "web", "busy")
+    host.cli("rm", "web", "busy")
     wait_for_series("container_last_seen", ["name"], [])
 
 
