@@ -8,7 +8,7 @@ from ..common.hosts import Host
 from ..kubernetes.install import install_kubectl
 from ..kubernetes.kubectl import LISTEN
 from .lab import ACME_DIRECTORY, OUTSIDE_ADDRESS, OUTSIDE_NAME, NatHost, resolver
-from .steps import CHECKED, IDLE, RECORDS, WEB_HOST, WEB_PORT, reset, start_service
+from .steps import IDLE, RECORDS, WEB_HOST, WEB_PORT, reset, start_service
 from .toolbox import UDP_PORT, toolbox_archive
 
 PACKAGES = [
@@ -32,7 +32,8 @@ def prepare(cluster: Cluster) -> None:
         list(pool.map(lambda host: host.cli(*load, timeout=600), cluster.hosts))
     start_service(
         cluster,
-        *("web", "--global", *CHECKED, "--network-alias", "www"),
+        # These replicas run throughout, so more frequent checks would be a constant load.
+        *("web", "--global", "--ready-http=80", "--ready-interval=1s", "--network-alias", "www"),
         *(
             "--route",
             f"{WEB_HOST}:80",

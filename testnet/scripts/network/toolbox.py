@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-from ..common import image_archive, image_name
-from ..common.recipes import PATH, RECIPES, Recipe
+from ..common import base_rootfs, cached, image_name, install_into, run
+from ..common.images import busybox_layer, write_archive
+from ..common.recipes import PATH
 
 TOOLBOX = image_name("toolbox")
 UDP_PORT = 5000
@@ -59,25 +60,37 @@ SELECT body FROM notes;
 END
 """
 
-RECIPE = Recipe(
-    packages=[
-        *("bind9-dnsutils", "busybox", "curl", "hey", "iperf3", "iproute2", "iputils-ping"),
-        *("libnginx-mod-stream", "nginx", "postgresql-client-15", "socat", "websocketd"),
-    ],
-    # psql runs without its Perl wrapper.
-    before="""
-for unused in '*/perl/5*' '/usr/share/i18n/*/*'; do
-    echo "path-exclude=$unused"
-done >/etc/dpkg/dpkg.cfg.d/toolbox
-""",
-    scripts={"/usr/local/bin/serve": SERVE, "/srv/cgi-bin/notes": NOTES},
-    config={
-        "Env": [PATH.replace("=", "=/usr/lib/postgresql/15/bin:")],
-        "Cmd": ["serve"],
-    },
-)
+SCRIPTS = {"usr/local/bin/serve": SERVE, "srv/cgi-bin/notes": NOTES}
+PACKAGES = [
+    *("bind9-dnsutils", "curl", "hey", "iperf3", "iproute2", "iputils-ping"),
+    *("libnginx-mod-stream", "nginx", "postgresql-client-15", "socat", "websocketd"),
+]
+# Every cluster loads the image on three hosts, so it has only these programs and busybox.
+# Unlike busybox's shell, Debian's prefers them to the applets of the same name.
+PACK = r"""
+export PATH=/usr/local/bin:/usr/sbin:/usr/bin
+cp /usr/lib/postgresql/15/bin/psql /usr/local/bin/
+programs=$(which curl dig getent hey hostname ip iperf3 nginx ping psql sh socat ss websocketd)
+programs="$programs /usr/lib/nginx/modules/ngx_stream_module.so"
+tar -chf /layer.tar $programs $(ldd $programs | grep -o '[[:space:]]/[^ ]*' | sort -u) \
+    /etc/passwd /etc/group /etc/iproute2 /etc/nsswitch.conf /usr/local/bin/serve /srv \
+    /var/lib/nginx /var/log/nginx
+tar -rf /layer.tar --no-recursion /run
+"""
 
 
 def toolbox_archive() -> Path:
-    RECIPES["toolbox"] = RECIPE
-    return image_archive("toolbox")
+    base = base_rootfs()
+
+    def build(layer: Path) -> None:
+        root = layer.with_name("root")
+        run("cp", "-a", base, root)
+        for name, text in SCRIPTS.items():
+            (root / name).parent.mkdir(exist_ok=True)
+            (root / name).write_text(text)
+            (root / name).chmod(0o755)
+        install_into(root, PACKAGES, after=PACK)
+        (root / "layer.tar").rename(layer)
+
+    layer = cached("toolbox-layer.tar", (base.name, SCRIPTS, PACKAGES, PACK), build)
+    return write_archive("toolbox", [busybox_layer(), layer], {"Env": [PATH], "Cmd": ["serve"]})
