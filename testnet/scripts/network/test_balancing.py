@@ -41,6 +41,8 @@ from .steps import (
 from .toolbox import UDP_PORT
 
 FAILOVER_SECONDS = 3
+# A replica without checks is preferred to a newer one once it has run for this long.
+WARM_UP_SECONDS = 2
 UNLESS_BUSY = [
     "--ready-cmd",
     "curl -fs localhost && [ ! -e /tmp/busy ]",
@@ -121,6 +123,7 @@ def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
         start_service(cluster, "sole", "--replicas", "1", *entrances, command=slow)
         expect("node", set(ready_tasks(cluster, "sole")), {n2.name})
     wait_until("the replica", lambda: run(*CURL, f"http://{n1.address}:8083/").stdout, TIMEOUT)
+    time.sleep(WARM_UP_SECONDS)
     post = ["-m", "POST", "-d", "not repeatable", "-host", "sole.test"]
     with outside_load(f"http://{n1.address}:8083/"), outside_load(f"http://{n1.address}/", *post):
         n1.cli("node", "drain", n2.name)
@@ -168,12 +171,21 @@ def test_partition(cluster: Cluster) -> None:
     expect_connected(cluster)
 
 
-def test_node_death(cluster: Cluster) -> None:
+def test_connections_requests_and_names_after_a_death(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
+    with cluster.cordoned(n1, n3):
+        start_service(cluster, "mq", "--replicas", "1", "--hostname", "broker", *CHECKED)
+        ready_tasks(cluster, "mq")
     address = service_view(cluster, "web")["address"]
+    pinned = tasks_of(cluster, "web")[n2.name].name
+    ask = ["curl", "-sm", "15", "-H", f"Host: {WEB_HOST}", "-o", "/dev/null", "-w", "%{http_code} "]
+    url = f"http://{n1.address}/[1-6]"
+    # The proxy then has idle connections to the replica that dies.
+    run(*ask, url)
     with ThreadPoolExecutor() as pool:
         run("ip", "link", "set", n2.name, "down")
         died = time.monotonic()
+        requests = pool.submit(run, *ask, "--parallel", url)
         off = pool.submit(n2.power_off)
         # The deadline is what is tested. A connection to the dead replica would time out.
         time.sleep(died + FAILOVER_SECONDS - time.monotonic())
@@ -183,27 +195,12 @@ def test_node_death(cluster: Cluster) -> None:
         ]
         for result in pool.map(lambda command: run(*command), commands):
             expect("nodes that serve", nodes(result.stdout), {n1.name, n3.name})
+        expect("status codes", requests.result().stdout.split(), ["200"] * 6)
         off.result()
-    n2.boot()
-    reset(cluster)
-    expect_connected(cluster)
-
-
-def test_requests_and_names_after_a_death(cluster: Cluster) -> None:
-    """The proxy has idle connections to the replica that dies."""
-    n1, n2, n3 = cluster.hosts
-    with cluster.cordoned(n1, n3):
-        start_service(cluster, "mq", "--replicas", "1", "--hostname", "broker", *CHECKED)
-        ready_tasks(cluster, "mq")
-    pinned = tasks_of(cluster, "web")[n2.name].name
-    ask = ["curl", "-sm", "15", "-H", f"Host: {WEB_HOST}", "-o", "/dev/null", "-w", "%{http_code} "]
-    url = f"http://{n1.address}/[1-6]"
-    run(*ask, url)
-    run("ip", "link", "set", n2.name, "down")
-    expect("status codes", run(*ask, "--parallel", url).stdout.split(), ["200"] * 6)
-    n2.power_off()
     client = client_on(cluster, n1)
     eventually("a replacement", lambda: pool_of(cluster, "mq") in ([n1.name], [n3.name]), True)
     expect("a replica that cannot move", client.dig(pinned), [])
     for name in ("broker", "mq-1", "mq.1"):
         expect(name, client.dig(name), client.dig("tasks.mq"))
+    reset(cluster)
+    expect_connected(cluster)
