@@ -3,13 +3,16 @@
 import json
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 
 from ..common import run, wait_until
 from ..common.hosts import GATEWAY
+from ..kubernetes.kubectl import PORT
 from ..volumes.steps import TIMEOUT, eventually, expect_error
 from .floating import ADDRESS, holders, only_holder
+from .kubeconfig import expect_access, released_certificate, setting, trusting_only
 from .lab import dropping
 from .steps import CURL, WEB_HOST, WEB_PORT, daemon_pid, nodes, sampling
 
@@ -19,12 +22,11 @@ STEADY_SECONDS = 5
 
 @pytest.fixture
 def holder(cluster):
-    cluster.first.cli("network", "address", "add", ADDRESS)
-    assert holders(cluster.hosts)
-    yield only_holder(cluster.hosts)
-    cluster.recover()
-    cluster.first.cli("network", "address", "rm", ADDRESS)
-    eventually("holders after the removal", lambda: holders(cluster.hosts), [])
+    """Adding the address takes seconds of probing, so it stays until the cluster is destroyed."""
+    if not cluster.first.items("network", "address", "ls"):
+        cluster.first.cli("network", "address", "add", ADDRESS)
+        assert holders(cluster.hosts)
+    return only_holder(cluster.hosts)
 
 
 def standby_of(cluster, holder):
@@ -107,6 +109,20 @@ def test_listeners_answer_on_it(cluster, holder):
         holder.cli("up", "--http-listen", "off", "--marathon-listen", "off")
 
 
+def test_kubeconfig_trusts_new_and_released_certificates(cluster, holder):
+    kubectl, other = cluster.kubectl(), standby_of(cluster, holder)
+    addresses = [ADDRESS, holder.address, other.address]
+    expect_access(kubectl, *addresses)
+    expect_access(trusting_only(cluster, other), other.address)
+
+    with released_certificate(cluster, holder):
+        expect_access(trusting_only(cluster, holder), holder.address, strict=False)
+        later = replace(kubectl, config=cluster.scratch / "later.kubeconfig")
+        later.config.write_text(other.cli("kubeconfig").stdout)
+        assert setting(later, "..server") == f"https://{ADDRESS}:{PORT}"
+        expect_access(later, *addresses, strict=False)
+
+
 def test_drain_hands_over(cluster, holder):
     other = standby_of(cluster, holder)
     holder.cli("node", "drain", holder.name)
@@ -140,10 +156,10 @@ def test_addresses_of_others(cluster, holder):
 
 
 @pytest.mark.destroys_cluster
-def test_removed_holder(cluster):
-    cluster.first.cli("network", "address", "add", ADDRESS)
-    holder = only_holder(cluster.hosts)
+def test_removal_of_the_holder_and_of_the_address(cluster, holder):
     other = standby_of(cluster, holder)
     other.cli("node", "rm", "--force", "--keep-grants", holder.name)
     wait_until_served_by(other)
     assert only_holder(cluster.hosts) is other
+    other.cli("network", "address", "rm", ADDRESS)
+    eventually("holders after the removal", lambda: holders(cluster.hosts), [])
