@@ -2,7 +2,9 @@
 
 import random
 import socket
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from functools import partial
 
 import pytest
 
@@ -15,7 +17,6 @@ from .toolbox import UDP_PORT
 pytestmark = pytest.mark.breadth
 
 RECOVERY_SECONDS = 15
-SAMPLED = 5
 QUICK = ["curl", "-fsS", "-m", "3", "-o", "/dev/null"]
 DIG = "dig +short +time=2 +tries=1"
 NAMES = """
@@ -66,51 +67,50 @@ def answers(sensor):
         sensor.setblocking(False)
 
 
-def damage_and_recover(cluster, names):
-    n1, host, _ = cluster.hosts
+def expect_working(cluster, host, peer, sensor):
     client, web = client_on(cluster, host), tasks_of(cluster, "web")
-    address = service_view(cluster, "web")["address"]
     inside = f"""
         {" ".join(QUICK)} http://web -o /dev/null http://{web[host.name].address} \
-            -o /dev/null http://{web[n1.name].address}
+            -o /dev/null http://{web[peer.name].address}
         {DIG} {OUTSIDE_NAME}; {DIG} @{GATEWAY} {OUTSIDE_NAME}
     """
+    run(*QUICK, f"http://{host.address}:{WEB_PORT}")
+    run(*QUICK, "-H", f"Host: {WEB_HOST}", f"http://{host.address}")
+    run(*host.prefix, *QUICK, f"http://{service_view(cluster, 'web')['address']}")
+    expect("outside names", client.sh(inside).split(), [OUTSIDE_ADDRESS] * 2)
+    expect("an answer over UDP", answers(sensor), True)
+    return True
 
-    def works():
-        run(*QUICK, f"http://{host.address}:{WEB_PORT}")
-        run(*QUICK, "-H", f"Host: {WEB_HOST}", f"http://{host.address}")
-        run(*host.prefix, *QUICK, f"http://{address}")
-        expect("outside names", client.sh(inside).split(), [OUTSIDE_ADDRESS] * 2)
-        expect("an answer over UDP", answers(sensor), True)
-        return True
 
-    with socket.socket(type=socket.SOCK_DGRAM) as sensor:
-        sensor.connect((host.address, UDP_PORT))
-        sensor.setblocking(False)
-        for name in names:
-            wait_until(f"the host to work before {name}", works)
+def test_every_damage(cluster, seed, size):
+    """A host looks for damage every few seconds, so two hosts are damaged at a time."""
+    hosts, seeded = cluster.hosts[:2], random.Random(seed)
+    names = [name for _ in range(size) for name in seeded.sample(sorted(DAMAGE), len(DAMAGE))]
+    with ExitStack() as stack:
+        pool = stack.enter_context(ThreadPoolExecutor())
+        sensors = {
+            host: stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for host in hosts
+        }
+        for host, sensor in sensors.items():
+            sensor.connect((host.address, UDP_PORT))
+            sensor.setblocking(False)
+
+        def wait_until_working(host, what, timeout=60):
+            [peer] = set(hosts) - {host}
+            works = partial(expect_working, cluster, host, peer, sensors[host])
+            wait_until(f"{host.name} to work {what}", works, timeout)
+
+        def damage(host, name):
             run(*host.prefix, "sh", "-ec", NAMES + DAMAGE[name])
-            answers(sensor)
-            wait_until(f"recovery from {name}", works, RECOVERY_SECONDS)
-    wait_until("the warnings to end", lambda: not host.read("overlay")["warnings"])
+            answers(sensors[host])
+            wait_until_working(host, f"after {name}", RECOVERY_SECONDS)
 
-
-def test_random_damage(cluster, seed, size):
-    seeded = random.Random(seed)
-    for _ in range(size):
-        damage_and_recover(cluster, seeded.sample(sorted(DAMAGE), SAMPLED))
-
-
-def test_every_damage(cluster):
-    damage_and_recover(cluster, DAMAGE)
-
-
-def test_forwarding_is_named(cluster):
-    """An administrator's setting is not overridden."""
-    host, switch = cluster.first, "net.ipv4.conf.eth0.forwarding"
-    run(*host.prefix, "sysctl", "-w", f"{switch}=0")
-    wait_until("a warning", lambda: "eth0/forwarding" in host.cli("status", "--json").stdout)
-    run(*host.prefix, "sysctl", "-w", f"{switch}=1")
+        for start in range(0, len(names), len(hosts)):
+            batch = names[start : start + len(hosts)]
+            list(pool.map(partial(wait_until_working, what=f"before {batch}"), hosts))
+            list(pool.map(damage, hosts, batch))
+    for host in hosts:
+        wait_until("the warnings to end", lambda host=host: not host.read("overlay")["warnings"])
 
 
 def test_udp_sender_starts_first(cluster):

@@ -18,7 +18,7 @@ from ..common import apt_install, cached, expect, run
 from ..common.hosts import Host, partitioned, wait_for_members
 from ..frameworks.wire import Json
 from ..hardware import disk_filled
-from ..network.lab import certificate, dropping
+from ..network.lab import ACME_DIRECTORY, certificate, dropping
 from ..network.steps import TUNNEL_PORT
 from ..volumes.steps import BUSYBOX, RUN, eventually, run_batch, start_service
 from .steps import (
@@ -233,6 +233,15 @@ def expiring_certificate(cluster: Cluster, host: Host) -> Fault:
     start_service(cluster, "site", *on(host), "--route", "site.test:80,tls=secret:site")
     yield Expected("certificate_expiring", "warning", "site.test")
     cluster.first.cli("secret", "update", "site", "-", stdin=issue())
+
+
+@contextmanager
+def failing_acme_order(cluster: Cluster) -> Fault:
+    # No server listens at this directory.
+    cluster.first.cli("network", "configure", "--acme-directory", ACME_DIRECTORY)
+    start_service(cluster, "site", "--route", "site.test:80,tls=acme")
+    yield Expected("certificate_missing", "warning", "site.test")
+    cluster.first.cli("rm", "site")
 
 
 @contextmanager

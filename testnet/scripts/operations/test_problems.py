@@ -16,7 +16,6 @@ from ..backups.repositories import path_repository
 from ..backups.steps import configure
 from ..common import Failure, expect, wait_until
 from ..common.hosts import power_off_together
-from ..network.lab import ACME_DIRECTORY
 from ..replication.steps import Volume
 from ..volumes.steps import eventually, expect_error, start_service
 from . import faults
@@ -156,21 +155,6 @@ def test_lost_node_full_disk_and_replicated_volume(cluster):
     expect_no_problems(cluster)
 
 
-def test_clock_skew_and_failed_acme_order(cluster):
-    n1, n2, n3 = cluster.hosts
-    started = time.time()
-    with watching([n1, n2]) as first_seen, faults.skewed_clock(cluster, n3) as skew:
-        # No server listens at this directory.
-        n1.cli("network", "configure", "--acme-directory", ACME_DIRECTORY)
-        start_service(cluster, "site", "--route", "site.test:80,tls=acme")
-        expected = [skew, Expected("certificate_missing", "warning", "site.test")]
-        expect_listed_in_time([n1, n2], expected, first_seen)
-        expect_described(n1, expected, started)
-        expect_in_status_and_metrics(n1, expected)
-        n1.cli("rm", "site")
-    expect_no_problems(cluster)
-
-
 @pytest.mark.destroys_cluster
 def test_faults_of_jobs_data_and_network(cluster):
     n1, n2, n3 = cluster.hosts
@@ -221,18 +205,22 @@ def test_faults_of_jobs_data_and_network(cluster):
 
 @pytest.mark.destroys_cluster
 def test_faults_of_partitions_and_administrators(cluster):
-    n1, _, n3 = cluster.hosts
+    n1, n2, n3 = cluster.hosts
     started = time.time()
     with watching(cluster.hosts) as first_seen, ExitStack() as repairs:
         causes = [
             faults.missing_secret(cluster, n3),
             faults.split_volume(cluster, n3),
             faults.disabled_forwarding(n1),
+            faults.skewed_clock(cluster, n2),
+            faults.failing_acme_order(cluster),
         ]
         expected = [repairs.enter_context(cause) for cause in causes]
         expect_listed_in_time(cluster.hosts, expected, first_seen)
         expect_described(n3, expected, started)
         expect_in_status_and_metrics(n3, expected)
+        # An administrator's setting is named, and not overridden.
+        assert "eth0/forwarding" in n1.cli("status", "--json").stdout
     expect_no_problems(cluster)
 
     # Only the removed host lists its removal.
