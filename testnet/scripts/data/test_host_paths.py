@@ -94,40 +94,6 @@ def test_constrained_job_finds_the_node_with_its_path(cluster):
     expect_running(cluster, "all", n2, n3)
 
 
-@pytest.mark.destroys_cluster
-def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
-    n1, n2, n3 = cluster.hosts
-    source = directory(n3, "left")
-    start_service(cluster, "db", "-v", f"{source}:/data", "--constraint=node.hostname!=n1")
-    expect_running(cluster, "db", n3)
-    created = n3.disk / "created"
-    volume = {"name": "data", "hostPath": {"path": str(created), "type": "DirectoryOrCreate"}}
-    linux = {"kubernetes.io/os": "linux"}
-    pods = template("pods", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
-    with cluster.cordoned(n1, n2):
-        cluster.kubectl(n1).apply(workload("Deployment", pods))
-        expect_running(cluster, "pods", n3)
-        members = template("set", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
-        cluster.kubectl(n1).apply(workload("StatefulSet", members))
-        expect_running(cluster, "set-0", n3)
-    n2.path(source).mkdir(parents=True)
-    n3.power_off()
-
-    def is_refused(job, why):
-        return any(why in task["detail"] for task in n1.items("ps", "-a", job))
-
-    wait_until("the refusal", lambda: is_refused("db", f"{source} is empty"), TIMEOUT)
-    wait_until("the pod's refusal", lambda: is_refused("pods", str(created)), TIMEOUT)
-    cluster.kubectl(n1)("delete", "pod/set-0", "--force")
-    wait_until("the member's refusal", lambda: is_refused("set-0", str(created)), TIMEOUT)
-    assert n1.running_on("db") == n1.running_on("pods") == n1.running_on("set-0") == []
-    n1.cli("node", "rm", "n3")
-    stays("the tasks after `node rm`", lambda: n1.running_on("db") + n1.running_on("pods"), [], 6)
-    (n2.path(source) / "rows").write_text("old\n")
-    expect_running(cluster, "db", n2)
-    expect_rows(cluster)
-
-
 def test_new_replicas_use_empty_directories_only_if_the_submitter_has_no_data(cluster):
     n1, n2, n3 = cluster.hosts
     anywhere = "--constraint=node.platform.os==linux"
@@ -167,3 +133,37 @@ def test_pods_use_the_node_that_accepted_their_object(cluster):
     asked = pods("asked", n3.disk / "asked", "DirectoryOrCreate", nodeName=n3.name)
     cluster.kubectl(n1).apply(workload("Deployment", asked))
     expect_running(cluster, "asked", n3)
+
+
+@pytest.mark.destroys_cluster
+def test_moved_replica_does_not_start_on_an_empty_directory(cluster):
+    n1, n2, n3 = cluster.hosts
+    source = directory(n3, "left")
+    start_service(cluster, "db", "-v", f"{source}:/data", "--constraint=node.hostname!=n1")
+    expect_running(cluster, "db", n3)
+    created = n3.disk / "created"
+    volume = {"name": "data", "hostPath": {"path": str(created), "type": "DirectoryOrCreate"}}
+    linux = {"kubernetes.io/os": "linux"}
+    pods = template("pods", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
+    with cluster.cordoned(n1, n2):
+        cluster.kubectl(n1).apply(workload("Deployment", pods))
+        expect_running(cluster, "pods", n3)
+        members = template("set", IDLE, mounts("data"), volumes=[volume], nodeSelector=linux)
+        cluster.kubectl(n1).apply(workload("StatefulSet", members))
+        expect_running(cluster, "set-0", n3)
+    n2.path(source).mkdir(parents=True)
+    n3.power_off()
+
+    def is_refused(job, why):
+        return any(why in task["detail"] for task in n1.items("ps", "-a", job))
+
+    wait_until("the refusal", lambda: is_refused("db", f"{source} is empty"), TIMEOUT)
+    wait_until("the pod's refusal", lambda: is_refused("pods", str(created)), TIMEOUT)
+    cluster.kubectl(n1)("delete", "pod/set-0", "--force")
+    wait_until("the member's refusal", lambda: is_refused("set-0", str(created)), TIMEOUT)
+    assert n1.running_on("db") == n1.running_on("pods") == n1.running_on("set-0") == []
+    n1.cli("node", "rm", "n3")
+    stays("the tasks after `node rm`", lambda: n1.running_on("db") + n1.running_on("pods"), [], 6)
+    (n2.path(source) / "rows").write_text("old\n")
+    expect_running(cluster, "db", n2)
+    expect_rows(cluster)

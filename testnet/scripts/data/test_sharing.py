@@ -23,30 +23,39 @@ from .steps import (
     claim,
     expect_rows,
     project,
-    start_database,
     workload,
 )
 
 
-@pytest.mark.parametrize("mode", ["ro", "rw"])
-def test_global_service_does_not_unpin_a_database(cluster, mode):
+def test_global_service_does_not_unpin_a_database(cluster):
+    """Each volume and its jobs are named after the mode in which the global service mounts it."""
     n1, n2, n3 = cluster.hosts
-    n1.cli(
-        *RUN, "-d", "--name", "agent", "--global", "-v", f"ledger:/data:{mode}", BUSYBOX, *daemon()
-    )
-    expect_running(cluster, "agent", *cluster.hosts)
-    start_database(cluster, n2)
+    modes = ("ro", "rw")
+    for mode in modes:
+        flags = ["-d", f"--name=agent-{mode}", "--global", "-v", f"ledger-{mode}:/data:{mode}"]
+        n1.cli(*RUN, *flags, BUSYBOX, *daemon())
+        expect_running(cluster, f"agent-{mode}", *cluster.hosts)
+    with cluster.cordoned(n1, n3):
+        for mode in modes:
+            mount = ["-v", f"ledger-{mode}:/data"]
+            start_service(cluster, f"db-{mode}", *mount, "--update-monitor", "100ms")
+        for mode in modes:
+            expect_running(cluster, f"db-{mode}", n2)
+            n1.cli("exec", f"db-{mode}", "sh", "-ec", record("rows", "old"))
     with cluster.cordoned(n2):
-        start_service(cluster, "reader", "-v", "ledger:/data:ro")
-        expect_waiting(cluster, "reader", "ledger")
-    expect_rows(cluster, task="reader")
-    n1.cli("rm", "agent", "reader")
-    if mode == "rw":
-        n1.cli("volume", "rm", "ledger", "--node", "n3")
+        for mode in modes:
+            start_service(cluster, f"reader-{mode}", "-v", f"ledger-{mode}:/data:ro")
+            expect_waiting(cluster, f"reader-{mode}", f"ledger-{mode}")
+    for mode in modes:
+        expect_rows(cluster, task=f"reader-{mode}")
+        n1.cli("rm", f"agent-{mode}", f"reader-{mode}")
+    n1.cli("volume", "rm", "ledger-rw", "--node", "n3")
     with cluster.cordoned(n1):
         n1.cli("node", "drain", "n2", "--move-volumes")
-        expect_running(cluster, "db", n3)
-    expect_rows(cluster)
+        for mode in modes:
+            expect_running(cluster, f"db-{mode}", n3)
+    for mode in modes:
+        expect_rows(cluster, task=f"db-{mode}")
 
 
 def test_readers_that_start_first_see_what_is_written_later(cluster):

@@ -1,6 +1,7 @@
 """A change that cannot work leaves the service running."""
 
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -46,25 +47,40 @@ def test_update_follows_a_backup_on_another_node(cluster):
     expect_rows(cluster)
 
 
-@pytest.mark.parametrize("kind", ["config", "secret"])
-def test_old_replicas_and_rollbacks_keep_their_value(cluster, kind):
+def test_old_replicas_and_rollbacks_keep_their_value(cluster):
+    """Each service is named after the kind of object that it uses."""
     n1, n2, _ = cluster.hosts
-    n1.cli(kind, "create", "site", "-", stdin="good")
-    flags = [f"--{kind}", "site,target=/site", "--update-monitor", "2s", *on(n2)]
-    start_service(cluster, "web", *flags, on_start="grep -q good /site", replicas=2)
-    expect_running(cluster, "web", n2, n2)
-    n1.cli(kind, "update", "site", "-", stdin="bad")
-    assert n1.cli("rollout", "status", "web", check=False).returncode != 0
+    kinds = ("config", "secret")
+
+    def expect_value(host, index, value):
+        for kind in kinds:
+            expect_output(host, f"{kind}.{index}", "cat /site", value)
+
+    for kind in kinds:
+        n1.cli(kind, "create", "site", "-", stdin="good")
+        flags = [f"--{kind}", "site,target=/site", "--update-monitor", "2s", *on(n2)]
+        start_service(cluster, kind, *flags, on_start="grep -q good /site", replicas=2)
+        expect_running(cluster, kind, n2, n2)
+    for kind in kinds:
+        n1.cli(kind, "update", "site", "-", stdin="bad")
+    for kind in kinds:
+        assert n1.cli("rollout", "status", kind, check=False).returncode != 0
     n2.power_off()
     n2.boot()
-    expect_output(n2, "web.2", "cat /site", "good")
+    expect_value(n2, 2, "good")
     wait_for_members(cluster.hosts)
-    n1.cli("rollout", "undo", "web")
-    n1.cli("scale", "web=3")
+
+    def roll_back(job):
+        n1.cli("rollout", "undo", job)
+        n1.cli("scale", f"{job}=3")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(roll_back, kinds))
     for index in (1, 2, 3):
-        expect_output(n1, f"web.{index}", "cat /site", "good")
-    n1.cli(kind, "update", "site", "-", stdin="good again")
-    expect_output(n1, "web.1", "cat /site", "good again")
+        expect_value(n1, index, "good")
+    for kind in kinds:
+        n1.cli(kind, "update", "site", "-", stdin="good again")
+    expect_value(n1, 1, "good again")
 
 
 def test_rotation_does_not_revert_a_concurrent_deployment(cluster):
@@ -81,19 +97,6 @@ def test_rotation_does_not_revert_a_concurrent_deployment(cluster):
     expect_output(n1, "db", "tail -n 1 /data/rows", "2third")
     expect_output(n1, "db", "grep ^1 /data/rows", "1first")
     eventually("the conflicts", lambda: n1.items("conflicts"), [])
-
-
-@pytest.mark.destroys_cluster
-def test_volume_leaves_a_full_disk(cluster):
-    n1, n2, n3 = cluster.hosts
-    start_database(cluster, n2)
-    for block in ("1M", "4k"):
-        filler = n2.path(n2.disk / f"filler-{block}")
-        run("dd", "if=/dev/zero", f"of={filler}", f"bs={block}", "conv=fsync", check=False)
-    assert shutil.disk_usage(n2.path(n2.disk)).free < 1 << 16
-    n1.cli("volume", "move", "ledger", "n3")
-    expect_running(cluster, "db", n3)
-    expect_rows(cluster)
 
 
 def test_one_rollback_undoes_a_whole_compose_change(cluster):
@@ -132,3 +135,16 @@ def test_swarm_rotation_can_remove_the_old_secret_and_still_roll_back(cluster):
     assert "one" not in docker.column("Name", "secret", "ls")
     docker.cli("service", "rollback", "-d", "app")
     expect_output(n1, "app", "cat /run/secrets/*", "one")
+
+
+@pytest.mark.destroys_cluster
+def test_volume_leaves_a_full_disk(cluster):
+    n1, n2, n3 = cluster.hosts
+    start_database(cluster, n2)
+    for block in ("1M", "4k"):
+        filler = n2.path(n2.disk / f"filler-{block}")
+        run("dd", "if=/dev/zero", f"of={filler}", f"bs={block}", "conv=fsync", check=False)
+    assert shutil.disk_usage(n2.path(n2.disk)).free < 1 << 16
+    n1.cli("volume", "move", "ledger", "n3")
+    expect_running(cluster, "db", n3)
+    expect_rows(cluster)

@@ -161,15 +161,23 @@ def test_use_wins_over_removal_across_a_partition(cluster):
     n1.cli("stop", "resumed")
     for name in ("licence", "obsolete"):
         n1.cli("secret", "create", name, "-", stdin="value")
+    networks = ("spare", "private")
+    for name in networks:
+        n1.cli("network", "create", "--internal", "--label", "team=db", name)
+    start_service(cluster, "paused", "--network", "spare")
+    n1.cli("stop", "paused")
     expect_everywhere(cluster, "obsolete", "secret", "ls")
+    expect_everywhere(cluster, "private", "network", "ls")
 
     with isolated(cluster, n3):
         n1.cli("rm", "-v", "resumed")
         n1.cli("volume", "rm", "ledger", "junk", "reused")
         n1.cli("secret", "rm", "licence", "obsolete")
+        n1.cli("network", "rm", *networks)
         # This side has seen the removal, so it means a new volume.
         assert run_batch(cluster, "ls /data", "-v", "reused:/data") == ""
         start_service(cluster, "db", *MOUNT, "--secret", "licence", "--ack", "local", through=n3)
+        start_service(cluster, "member", "--network", "private", "--ack", "local", through=n3)
         n3.cli("start", "resumed", check=False)
 
     expect_output(n1, "db", "cat /data/ledger /run/secrets/licence", "old value")
@@ -179,28 +187,14 @@ def test_use_wins_over_removal_across_a_partition(cluster):
     for volume in ("junk", "reused"):
         expect_file(cluster, volume, {})
 
-
-def test_network_in_use_returns_with_its_settings_after_a_partition(cluster):
-    n1, _, n3 = cluster.hosts
-    names = ("spare", "private")
-    for name in names:
-        n1.cli("network", "create", "--internal", "--label", "team=db", name)
-    start_service(cluster, "paused", "--network", "spare")
-    n1.cli("stop", "paused")
-    expect_everywhere(cluster, "private", "network", "ls")
-
-    with isolated(cluster, n3):
-        n1.cli("network", "rm", *names)
-        start_service(cluster, "db", "--network", "private", "--ack", "local", through=n3)
-
-    def networks(host):
-        created = (it for it in host.items("network", "ls") if it["name"] in names)
+    def settings(host):
+        created = (it for it in host.items("network", "ls") if it["name"] in networks)
         return {it["name"]: (it["internal"], it["labels"], it["jobs"]) for it in created}
 
     for host in cluster.hosts:
-        expected = {"private": (True, {"team": "db"}, ["db"])}
-        eventually("the network to return", lambda host=host: networks(host), expected)
-    n1.cli("restart", "db")
+        expected = {"private": (True, {"team": "db"}, ["member"])}
+        eventually("the network to return", lambda host=host: settings(host), expected)
+    n1.cli("restart", "member")
     expect_error(n1, "no_such_object", "start", "paused")
 
 
