@@ -13,7 +13,7 @@ FAILOVER_SECONDS = 60
 
 
 def states(host):
-    return {node["name"]: node["state"] for node in host.items("node", "ls")}
+    return {node["name"]: node["state"] for node in host.listed("nodes")}
 
 
 @pytest.mark.destroys_cluster

@@ -93,8 +93,8 @@ def test_unchanged_interfaces_are_not_listed(cluster):
 
     wait_until("the audits of the start to end", lambda: not listed())
     # All are listed every five minutes, which can fall into one of these.
-    audits = [listed(["link", "add", name, "type", "bridge"]) for name in ("first", "second")]
-    assert {"RTM_GETADDR"} in audits
+    audits = (listed(["link", "add", name, "type", "bridge"]) for name in ("first", "second"))
+    assert any(audit == {"RTM_GETADDR"} for audit in audits)
 
 
 def test_the_log_is_rotated(cluster):
