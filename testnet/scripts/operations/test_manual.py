@@ -174,7 +174,3 @@ def test_getting_started_and_recovery(cluster):
     assert wiki_page(site["h6"]) == "welcome"
     assert len(site["h6"].items("alert", "ls")) == 1
     assert page.remaining == []
-
-    # The last host to shut down would otherwise try to hand the volume over.
-    site["h5"].cli("rm", "visits-web", "visits-db")
-    wait_until("the removal", lambda: site["h5"].cli("volume", "rm", "--force", VOLUME))

@@ -93,11 +93,8 @@ def _prepare(cluster: Cluster) -> None:
             host.cli("image", "load", "-i", archives()[image])
 
 
-def remove_projects(cluster: Cluster) -> None:
-    """Also call this before a cluster is discarded, or its last host tries to hand volumes over.
-
-    Only `--force` removes a project's volume that has relative paths.
-    """
+def _reset(cluster: Cluster) -> None:
+    """Only `--force` removes a project's volume that has relative paths."""
     host = cluster.first
     if jobs := [job["id"] for job in host.listed("jobs", all="true")]:
         host.cli("rm", "-v", *jobs)
@@ -113,5 +110,5 @@ SETUP = Setup(
     install=install,
     mount=_mount,
     prepare=_prepare,
-    reset=remove_projects,
+    reset=_reset,
 )

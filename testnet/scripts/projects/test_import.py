@@ -5,7 +5,7 @@ import pytest
 from ..compose.steps import home_project, job_names, service
 from ..volumes.steps import archives
 from .dockerd import containers, docker_compose, dockerd
-from .steps import append, contents, remove_projects, wait_for_verdict
+from .steps import append, contents, wait_for_verdict
 
 FILES = ["/named/rows", "/anonymous/rows", "/relative/rows"]
 
@@ -66,4 +66,3 @@ def test_docker_keeps_the_project_until_an_import_succeeds(cluster):
         docker_compose(docker, project, "start")
         assert under_docker(f"cat {' '.join(FILES)}").split() == ["before", "after"] * len(FILES)
         assert project.error("compose", "start")["code"] == "docker_running"
-    remove_projects(cluster)

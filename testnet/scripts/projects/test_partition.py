@@ -10,7 +10,6 @@ from .steps import (
     append,
     contents,
     project_volume,
-    remove_projects,
     wait_for_services,
     wait_for_verdict,
     without_checkout,
@@ -45,4 +44,3 @@ def test_an_isolated_home_cannot_overrule_the_majority(cluster):
     volume.wait_healthy()
     rows = wait_until("the rows", lambda: contents(project, "db", ["/db/rows"]), TIMEOUT)
     assert rows == {"/db/rows": "before majority"}
-    remove_projects(cluster)

@@ -77,8 +77,6 @@ def test_three_nodes_under_load(cluster, releases, capsys):
     assert progress(n3)["build"]["commit"] == releases.new.commit
     expect_build([n3], releases.new)
     wait_for_state(hosts, "complete")
-    # The last host to shut down would otherwise try to hand the volume over.
-    cluster.reset()
 
 
 def test_bad_releases(cluster, releases):

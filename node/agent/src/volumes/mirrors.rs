@@ -43,7 +43,7 @@ const PORT_OFFSET: u16 = 3;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A replica takes over no sooner than this after the primary's lease has ended.
 const LEASE_MARGIN: Duration = Duration::from_millis(mirror::PROMOTE_AFTER - mirror::LEASE);
-/// How long a shutdown waits for each file system to be written back.
+/// How long a shutdown waits for a file system that cannot be written back.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
@@ -180,11 +180,13 @@ pub(crate) async fn replicated(
 }
 
 fn is_held(manager: &VolumeManager, id: u64) -> bool {
-    manager.mirrors.status.borrow().get(&id).is_some_and(|status| {
-        let copies = 1 + status.links.values().filter(|link| link.is_current).count();
-        !status.may_serve
-            || status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
-    })
+    manager.mirrors.status.borrow().get(&id).is_some_and(holds_flushes)
+}
+
+fn holds_flushes(status: &VolumeStatus) -> bool {
+    let copies = 1 + status.links.values().filter(|link| link.is_current).count();
+    !status.may_serve
+        || status.record.as_ref().is_some_and(|record| copies < record.min_copies.into())
 }
 
 async fn discard_snapshots(store: Store) {

@@ -3,18 +3,21 @@
 //! The node unmounts its own volumes before it waits for any other, so two nodes never wait for
 //! each other.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use mirror::{Client, Presence, Status, mounts};
+use tokio::time::timeout;
 
-use super::{INTERVAL, UNMOUNT_WITHIN, discard_snapshots};
+use super::{INTERVAL, UNMOUNT_WITHIN, discard_snapshots, holds_flushes};
 use crate::host::systemd;
 use crate::volumes::{VolumeManager, blocking};
 
 /// The hosts of a site get their signals at slightly different times. A primary that gets its own
 /// within this time keeps its replicas in sync, and its voters.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(3);
-/// How long this node waits for a primary whose tasks are stopping.
+/// How long this node waits for its own write-back, and then for primaries whose tasks are stopping.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// `None` if no daemon answers.
@@ -37,19 +40,32 @@ pub(crate) async fn finish(manager: &VolumeManager) {
     manager.mirrors.closing.cancel();
     let Ok(client) = manager.mirrors.client.clone() else { return };
     discard_snapshots(client.store.clone()).await;
-    for id in client.store.ids() {
-        let store = client.store.clone();
-        systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
-        let _ended_with_the_daemon =
-            tokio::time::timeout(UNMOUNT_WITHIN, blocking(move || mounts::unmount(&store, id)))
-                .await;
+    let unmounts = join_all(client.store.ids().into_iter().map(|id| unmount(&client, id)));
+    if timeout(WAIT_MAX, unmounts).await.is_err() {
+        tracing::warn!("shutting down although a replicated volume is still being written back");
     }
     let began = *manager.mirrors.shutdown_began.get_or_init(Instant::now);
-    if tokio::time::timeout(WAIT_MAX, await_release(&client, began)).await.is_err() {
+    if timeout(WAIT_MAX, await_release(&client, began)).await.is_err() {
         tracing::warn!("shutting down although the primary of a volume still needs this node");
     }
     if let Err(error) = blocking(move || client.quit(true)).await {
         tracing::warn!(%error, "cannot stop the mirror daemon");
+    }
+}
+
+/// Waits for the write-back, unless the volume cannot flush. The daemon's exit then ends it.
+async fn unmount(client: &Client, id: u64) {
+    let store = client.store.clone();
+    let mut unmounted = pin!(blocking(move || mounts::unmount(&store, id)));
+    loop {
+        systemd::extend_stop_timeout(3 * UNMOUNT_WITHIN);
+        if timeout(UNMOUNT_WITHIN, &mut unmounted).await.is_ok() {
+            return;
+        }
+        let status = announce(client, Presence::Closing).await;
+        if status.is_none_or(|status| status.volumes.get(&id).is_none_or(holds_flushes)) {
+            return;
+        }
     }
 }
 
