@@ -21,7 +21,7 @@ TIMEOUT = 40
 # Each host has its own /run.
 DOCKER_SOCKET = Path("/run/engine.sock")
 DOCKER_LISTEN = f"--docker-socket={DOCKER_SOCKET}"
-LOG_CHARS = 1500
+LOG_CHARS = 2500
 
 
 class Cluster:
@@ -94,7 +94,7 @@ class Cluster:
         for index, host in enumerate(self.powered):
             shared = [] if index else ["ps -a", "volume ls", "node ls", "network services"]
             try:
-                for log in (*host.find("agent.log"), *host.find("network.log")):
+                for log in host.logs():
                     text = log.read_text(errors="replace")[-LOG_CHARS:]
                     parts.append(f"{host.name}: {log.name}\n{text}")
                 for view in (*shared, "network status"):

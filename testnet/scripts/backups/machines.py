@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ..cluster import Cluster, Setup
 from ..common import run, wait_until
-from ..common.hosts import Host, power_off_together, wait_for_members
+from ..common.hosts import Host, power_off_together, shut_down, wait_for_members
 
 
 def destroy(host: Host) -> None:
@@ -33,11 +33,10 @@ def spare_cluster(cluster: Cluster, numbers: Iterable[int]) -> Cluster:
     """Form another cluster in the same LAN. It ends with the given one."""
     last = cluster.hosts[-1]
     hosts = [type(last)(last.binary, cluster.scratch, it, Setup.disk_bytes) for it in numbers]
+    cluster.cleanup.callback(shut_down, *hosts)
     for host in hosts:
         host.flags = last.flags
         host.power_on()
-        cluster.cleanup.callback(host.power_off)
-        cluster.cleanup.callback(_stop_agent, host)
     hosts[0].up()
     for host in hosts[1:]:
         token = hosts[0].cli("invite", "-q").stdout.strip()
@@ -49,11 +48,6 @@ def spare_cluster(cluster: Cluster, numbers: Iterable[int]) -> Cluster:
 def spare_host(cluster: Cluster, number: int) -> Host:
     """Start another cluster of one host in the same LAN."""
     return spare_cluster(cluster, [number]).first
-
-
-def _stop_agent(host: Host) -> None:
-    if host.powered:
-        host.cli("down", "--stop-tasks", check=False)
 
 
 @contextmanager

@@ -13,6 +13,7 @@ import subprocess
 import threading
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -25,6 +26,7 @@ GATEWAY = "192.0.2.254"
 # Overcommitted, so that placement does not depend on the size of this machine.
 CAPACITY = ["--cpus", "8", "--memory", "8Gi"]
 SILENT_MS = 1500
+LOGS = ["agent.log", "run/network.log", "run/mirrors/daemon.log"]
 
 LOOP_MAJOR = 7
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -171,6 +173,10 @@ class Host(Agent):
         link = json.loads(run("ip", "-json", "-stats", "link", "show", self.name).stdout)
         return int(link[0]["stats64"]["tx"]["bytes"])
 
+    def logs(self) -> list[Path]:
+        """Return the logs of the agent and its daemons. `find` would hang on a held volume."""
+        return [log for name in LOGS if (log := self.path(self.data / name)).exists()]
+
     def log_tail(self, lines: int = 20) -> str:
         log = self.path(self.data / "agent.log").read_text(errors="replace")
         return "\n".join(log.splitlines()[-lines:])
@@ -212,9 +218,10 @@ def host_cluster(
         for number, kind in numbered:
             hosts.append(host := kind(installed, scratch, number, disk_bytes))
             cleanup.enter_context(host.cleanup)
-            cleanup.callback(shut_down, host)
+            cleanup.callback(host.power_off)
             host.flags = [*host.flags, *flags]
             host.power_on()
+        cleanup.callback(shut_down, *hosts)
         hosts[0].up()
         for host in hosts[1:]:
             token = hosts[0].cli("invite", "-q").stdout.strip()
@@ -223,13 +230,17 @@ def host_cluster(
         yield hosts
 
 
-def shut_down(host: Host) -> None:
-    try:
-        if host.powered:
-            # Lets the agent remove its cgroups, which no namespace of the host contains.
-            host.cli("down", "--stop-tasks", check=False)
-    finally:
-        host.power_off()
+def shut_down(*hosts: Host) -> None:
+    """Stop the agents at the same time, and turn the hosts off.
+
+    The agents remove their cgroups, which no namespace of a host contains.
+    """
+    with ExitStack() as cleanup:
+        for host in hosts:
+            cleanup.callback(host.power_off)
+        with ThreadPoolExecutor() as pool:
+            powered = [host for host in hosts if host.powered]
+            list(pool.map(lambda host: host.cli("down", "--stop-tasks", check=False), powered))
 
 
 def power_off_together(hosts: Sequence[Host]) -> None:

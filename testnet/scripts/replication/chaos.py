@@ -18,7 +18,7 @@ from ..hardware import Hardware
 from .databases import Database, Postgres, Sqlite, clients
 from .disks import Canary
 from .faults import DECK, FAULTS, FAULTY_HOSTS, NEED_HARDWARE, Round, log
-from .steps import mirror_logs, rescued
+from .steps import rescued
 
 IMAGES = ["postgres", "python"]
 FAULTS_PER_COMPARISON = 5
@@ -96,7 +96,7 @@ def _check_file_systems(cluster: Cluster, databases: Sequence[Database]) -> None
 
 
 def report_failure(cluster: Cluster, logs: Path | None) -> None:
-    print(cluster.describe(), mirror_logs(cluster), sep="\n")
+    print(cluster.describe())
     for host in cluster.powered:
         for name in (Postgres.name, Sqlite.name):
             for view in (["why", name], ["logs", "--tail=10", name]):

@@ -14,7 +14,6 @@ from ..volumes.steps import record, start_service
 MIB = 1 << 20
 TIMEOUT = 90
 MIRROR = "starling-mirror"
-LOG_LINES = 30
 QUICK_REBUILD = "--rebuild-after=10s"
 
 
@@ -206,21 +205,6 @@ def serve(
     return service
 
 
-def discard_volumes(cluster: Cluster) -> None:
-    """Remove all jobs and volumes. Unlike `Cluster.reset`, this boots no host."""
-
-    def unmounted() -> bool:
-        for client in cluster.powered[:1]:
-            if jobs := [job["id"] for job in client.listed("jobs", all="true")]:
-                client.cli("rm", *jobs)
-            if volumes := cluster.volumes(client):
-                client.cli("volume", "rm", "--force", "--all-nodes", *volumes)
-        tables = (host.path(Path("/proc/1/mounts")).read_text() for host in cluster.powered)
-        return not any("/.mirror-" in table for table in tables)
-
-    wait_until("the volumes to be unmounted", unmounted, timeout=20)
-
-
 def mirror_pids(host: Host) -> list[str]:
     """Return process ids in the host's own PID namespace."""
     return run(*host.prefix, "pgrep", "--exact", MIRROR, check=False).stdout.split()
@@ -230,15 +214,6 @@ def signal_mirror(host: Host, signal: str) -> None:
     pids = mirror_pids(host)
     expect(f"{host.name} runs a mirror", bool(pids), True)
     run(*host.prefix, "kill", "-s", signal, *pids)
-
-
-def mirror_logs(cluster: Cluster) -> str:
-    parts = []
-    for host in cluster.powered:
-        log = host.path(host.data / "run/mirrors/daemon.log")
-        tail = run("tail", f"-n{LOG_LINES}", log, check=False).stdout
-        parts.append(f"{host.name}: {log.name}\n{tail}")
-    return "\n".join(parts)
 
 
 @contextmanager

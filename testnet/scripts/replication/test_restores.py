@@ -9,8 +9,8 @@ from ..hardware import revert_disk, snapshot_disk
 from .faults import PROMOTION_DELAY
 from .steps import Volume, rescued, serve
 
-# A checkpoint, which is due every 30 s, has dropped a write of this age from the write-intent log.
-FORGOTTEN_AFTER = 35
+# The primary no longer tracks a write of this age, in any release.
+FORGOTTEN_AFTER = 65
 # The other voters know by then that a copy was written.
 STAMPED_AFTER = 13
 

@@ -18,14 +18,14 @@ def start(cluster):
     return roles, service
 
 
-def shut_down(host):
+def down(host):
     host.cli("down", "--stop-tasks")
 
 
 def test_all_at_once_and_the_primary_does_not_return(cluster):
     roles, service = start(cluster)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(shut_down, cluster.hosts))
+        list(pool.map(down, cluster.hosts))
     power_off_together(cluster.hosts)
     roles.replica.boot()
     roles.spare.boot()
@@ -37,11 +37,11 @@ def test_primary_last(cluster):
     roles, service = start(cluster)
     task = service.task(roles.primary)
     for host in (roles.spare, roles.replica):
-        shut_down(host)
+        down(host)
         host.power_off()
     service.commit(roles.primary)
     assert service.task(roles.primary) == task
-    shut_down(roles.primary)
+    down(roles.primary)
     roles.primary.power_off()
     cluster.recover()
     primary = Volume(cluster).wait_healthy().primary

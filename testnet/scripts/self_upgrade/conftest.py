@@ -67,6 +67,6 @@ def _expect_no_panics(cluster: Cluster) -> Iterator[None]:
     """A daemon that crashes in its handover is replaced, so a test could miss that."""
     yield
     for host in cluster.powered:
-        for log in (*host.find("agent.log"), *host.find("network.log"), *host.find("daemon.log")):
+        for log in host.logs():
             panics = re.findall(r"panicked at.*\n.*", log.read_text(errors="replace"))
             expect(f"panics in {log.name} of {host.name}", panics, [])

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from ..cluster import Cluster, Setup
 from ..common import Failure, expect, wait_until
-from ..common.hosts import Host, wait_for_members
+from ..common.hosts import Host, shut_down, wait_for_members
 from .backups import Backups
 from .clients import Clients
 from .model import Violation, Volume
@@ -65,10 +65,6 @@ class World:
         # Only a running agent removes its cgroups.
         with suppress(Failure):
             self._boot()
-        # The last agent to stop would wait 20 s to unmount a replicated volume without its lease.
-        with ThreadPoolExecutor(len(self.cluster.hosts)) as pool:
-            for host in self.cluster.powered:
-                pool.submit(host.cli, "down", "--stop-tasks", check=False)
 
     @property
     def all_powered(self) -> bool:
@@ -88,10 +84,7 @@ class World:
         first, number = self.cluster.first, next(self._host_numbers)
         host = kind(first.binary, self.cluster.scratch, number, Setup.disk_bytes)
         host.flags = first.flags
-        self._new_hosts.callback(host.power_off)
-        self._new_hosts.callback(
-            lambda: host.powered and host.cli("down", "--stop-tasks", check=False)
-        )
+        self._new_hosts.callback(shut_down, host)
         host.power_on()
         return host
 
