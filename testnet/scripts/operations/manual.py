@@ -8,7 +8,7 @@ from pathlib import Path
 from ..backups.machines import destroy
 from ..cluster import Cluster, Setup
 from ..common import Failure, run
-from ..common.hosts import Host
+from ..common.hosts import Host, shut_down
 
 DOCS = Path(__file__).resolve().parents[3] / "node/docs"
 TIMEOUT = 180
@@ -66,7 +66,7 @@ class Site:
         self._machines: dict[str, Machine] = {}
         # The reader creates the cluster, so only the fixture's network is of use.
         for host in cluster.hosts:
-            _stop_agent(host)
+            shut_down(host)
             destroy(host)
 
     def __getitem__(self, name: str) -> Machine:
@@ -81,8 +81,7 @@ class Site:
             machine = Machine(self._binary, self._cluster.scratch, int(name[1:]), Setup.disk_bytes)
             self._machines[name] = machine
             self._cluster.hosts = list(self._machines.values())
-            self._cluster.cleanup.callback(machine.power_off)
-            self._cluster.cleanup.callback(_stop_agent, machine)
+            self._cluster.cleanup.callback(shut_down, machine)
             machine.power_on()
 
     def run(self, block: Block) -> str:
@@ -124,8 +123,3 @@ class Page:
 
     def _is_next(self, section: str) -> bool:
         return bool(self.remaining) and self.remaining[0].section == section
-
-
-def _stop_agent(host: Host) -> None:
-    if host.powered:
-        host.cli("down", "--stop-tasks", check=False)
