@@ -99,7 +99,7 @@ pub use launch::{
 };
 pub use log::{LogError, LogLimits, LogReader, LogRecord, LogRequest, LogStream};
 pub use names::Names;
-pub use order::{LOCK as KEEPER_LOCK, Recipient};
+pub use order::{AGENT_LOCK, LOCK as KEEPER_LOCK, Recipient};
 pub use plan::{
     Cover, Facts, IdMap, IdRange, Kernel, MapWriter, NamespaceKind, Namespaces, Owners, Plan,
     PlanFlaw, Problem, Source, Special, Step, Tree, plan, vet,

@@ -39,7 +39,7 @@ pub(crate) const SOCKET: &str = "keeper-9.sock";
 /// In a runtime's directory: locked as long as a keeper takes orders there.
 pub const LOCK: &str = "keeper-9.lock";
 /// In the same place: locked as long as an agent has the directory.
-pub(crate) const AGENT_LOCK: &str = "agent.lock";
+pub const AGENT_LOCK: &str = "agent.lock";
 pub(crate) const KEEPER_LOG: &str = "keeper.log";
 pub(crate) const TASKS: &str = "tasks";
 /// In a task's directory.

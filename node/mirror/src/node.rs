@@ -21,6 +21,8 @@ use crate::{Plan, Volume, VolumeStatus, locked, replica};
 const TICK: Millis = 100;
 /// Longer than a promotion takes, so that a failing disk does not stay the primary.
 const REOPEN_AFTER: Millis = 20_000;
+/// An agent that is killed in a shutdown holds up other nodes for no longer than this.
+const ANNOUNCED_FOR: Millis = 10_000;
 
 pub struct Node {
     root: PathBuf,
@@ -45,7 +47,8 @@ impl Drop for Node {
 
 #[derive(Default)]
 struct Volumes {
-    presence: Presence,
+    /// The last announcement, and its time.
+    presence: (Presence, Millis),
     planned: BTreeSet<u64>,
     slots: BTreeMap<u64, Slot>,
 }
@@ -70,15 +73,17 @@ impl Node {
 
     async fn tick(self: Arc<Self>) {
         loop {
-            let (is_hung, presence) = (self.disk.is_hung(), locked(&self.volumes).presence);
+            let (is_hung, (announced, at)) = (self.disk.is_hung(), locked(&self.volumes).presence);
+            let has_lapsed = self.disk.host.now() >= at + ANNOUNCED_FOR;
+            let presence = if has_lapsed { Presence::Staying } else { announced };
             self.open_volumes().iter().for_each(|volume| _ = volume.tick(is_hung, presence));
             self.disk.host.sleep(TICK).await;
         }
     }
 
-    /// The volumes pass it on at the next tick.
+    /// The volumes pass it on at the next tick. It lapses unless it is repeated.
     pub fn announce(&self, presence: Presence) {
-        locked(&self.volumes).presence = presence;
+        locked(&self.volumes).presence = (presence, self.disk.host.now());
     }
 
     pub(crate) fn identify(&self, key: &[u8]) -> Option<NodeId> {

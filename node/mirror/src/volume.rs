@@ -406,7 +406,11 @@ impl Volume {
     /// Starts to hand over to a current replica that stays up. Repeat it for as long as it returns true.
     pub(crate) fn step_down(&self) -> io::Result<bool> {
         let mut state = self.state()?;
-        let Some(goal) = state.handover_goal() else { return Ok(!state.voter.is_durable()) };
+        let Some(goal) = state.handover_goal() else {
+            let own = state.machine().tenure().zip(state.machine().record());
+            let owes_votes = own.is_some_and(|(tenure, record)| tenure.owes_votes(record));
+            return Ok(owes_votes || !state.voter.is_durable());
+        };
         self.set_goal(&mut state, goal);
         Ok(true)
     }

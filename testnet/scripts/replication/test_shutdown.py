@@ -2,6 +2,9 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
+from ..common import run, wait_until
 from ..common.hosts import power_off_together
 from ..volumes.steps import record, start_service
 from .steps import Service, Volume
@@ -33,7 +36,7 @@ def test_all_at_once_and_the_primary_does_not_return(cluster):
     assert service.shell(roles.replica, "cat /data/state").split()[:2] == ["synced", "cached"]
 
 
-def test_primary_last(cluster):
+def test_primary_last_and_the_replica_does_not_return(cluster):
     roles, service = start(cluster)
     task = service.task(roles.primary)
     for host in (roles.spare, roles.replica):
@@ -43,7 +46,30 @@ def test_primary_last(cluster):
     assert service.task(roles.primary) == task
     down(roles.primary)
     roles.primary.power_off()
-    cluster.recover()
-    primary = Volume(cluster).wait_healthy().primary
-    service.expect_on(primary)
-    assert service.shell(primary, "cat /data/state").split()[:2] == ["synced", "cached"]
+    roles.primary.boot()
+    roles.spare.boot()
+    service.expect_on(roles.primary)
+    assert service.shell(roles.primary, "cat /data/state").split()[:2] == ["synced", "cached"]
+
+
+@pytest.mark.destroys_cluster
+def test_down_succeeds_only_once_the_host_can_be_turned_off(cluster):
+    """The primary's agent is killed while its task ignores the stop signal."""
+    roles = Volume(cluster).create(cluster.first)
+    service, stubborn = Service(), "touch /data/stopping; sleep 1d"
+    start_service(cluster, service.name, "-v", "data:/data", "--stop-timeout=600", on_stop=stubborn)
+    service.expect_on(roles.primary)
+    pid, files = roles.primary.read("status")["pid"], Volume(cluster).files(roles.primary)
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(roles.primary.cli, "down", "--stop-tasks", check=False)
+        wait_until("the stop signal", (files / "stopping").exists)
+        waiting = pool.submit(down, roles.replica)
+        wait_until("the replica's agent to close its socket", lambda: not roles.replica.is_up())
+        assert roles.replica.cli("down", "--stop-tasks", check=False).returncode != 0
+        assert not waiting.done()
+        run(*roles.primary.prefix, "kill", "-KILL", str(pid))
+        assert first.result().returncode != 0
+        waiting.result()
+    down(roles.replica)
+    run(*roles.primary.prefix, "pkill", "-KILL", "--full", "--exact", "sleep 1d")
+    roles.primary.up()

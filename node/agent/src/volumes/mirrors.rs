@@ -23,7 +23,7 @@ use gossip::Transport;
 use gossip_core::fact::NodeCard;
 use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
-use mirror::{Client, Config, Plan, Presence, Snapshot, Store, VolumeStatus, mounts};
+use mirror::{Client, Config, Plan, Snapshot, Store, VolumeStatus, mounts};
 use starling_core::Core;
 use starling_core::effect::{Now, VolumeChange};
 use tokio::sync::watch;
@@ -56,8 +56,7 @@ pub(super) struct Mirrors {
     asked_at: watch::Sender<Option<Instant>>,
     /// Ends the passes, which may be waiting for an event loop that has stopped.
     closing: CancellationToken,
-    /// When the node began to shut down.
-    shutdown_began: OnceLock<Instant>,
+    shutdown: OnceLock<shutdown::Closing>,
     replacement: replacement::Replacement,
 }
 
@@ -96,7 +95,7 @@ impl Mirrors {
             status: watch::Sender::default(),
             asked_at: watch::Sender::default(),
             closing: agent.stop.child_token(),
-            shutdown_began: OnceLock::new(),
+            shutdown: OnceLock::new(),
             replacement: replacement::Replacement::default(),
         }
     }
@@ -212,8 +211,6 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
         return Ok(());
     };
     discard_snapshots(client.store.clone()).await;
-    // The previous agent may have been killed during a shutdown.
-    shutdown::announce(client, Presence::Staying).await;
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
     loop {
         let is_active = manager

@@ -312,7 +312,10 @@ impl<N: Node> Machine<N> {
                 self.announce_stamp(now);
             }
             Input::Force(number) => self.force(now, number),
-            Input::Removed(node) => _ = self.awaited.remove(&node),
+            Input::Removed(node) => {
+                self.awaited.remove(&node);
+                self.tenure.iter_mut().for_each(|tenure| tenure.note_removal(node));
+            }
             Input::Presence(presence) => {
                 self.presence = presence;
                 self.broadcast(now, self.contacts(), Body::Newer);
@@ -489,7 +492,13 @@ impl<N: Node> Machine<N> {
     }
 
     fn adopt(&mut self, now: Millis, record: Record<N>) {
+        let peers = self.recent_peers(now);
         if let Some(old) = &self.stored.record {
+            if let Some(tenure) =
+                self.tenure.as_mut().filter(|_| self.presence != Presence::Leaving)
+            {
+                tenure.note_voters(old, &record, &peers);
+            }
             self.stored.is_diverged |=
                 old.holders.contains(&self.me) && !record.continues(old.version);
             self.tenure.take_if(|_| old.term() != record.term());

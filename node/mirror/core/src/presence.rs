@@ -2,7 +2,8 @@
 //!
 //! A node that shuts down stays until the primary releases it. A primary that is shutting down too
 //! releases nobody until it has unmounted. One that stays takes the only vote if the remaining voters
-//! are no majority. That is an ordinary change of the record, so safety does not depend on this file.
+//! are no majority. It returns the votes when it leaves too, so that any majority can start again.
+//! Both are ordinary changes of the record, so safety does not depend on this file.
 
 use std::collections::BTreeMap;
 

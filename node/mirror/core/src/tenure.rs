@@ -68,6 +68,8 @@ pub struct Tenure<N: Node> {
     pub(crate) is_settled: bool,
     /// A voter supports a challenger until the next record.
     is_contested: bool,
+    /// The voters before the shutdown of others left it the only vote.
+    former_voters: Option<BTreeMap<N, Incarnation>>,
     grants: BTreeMap<N, Millis>,
     lease_until: Millis,
     links: BTreeMap<N, Link>,
@@ -87,6 +89,7 @@ impl<N: Node> Tenure<N> {
             goal: None,
             is_settled: false,
             is_contested: false,
+            former_voters: None,
             grants: BTreeMap::new(),
             lease_until: 0,
             links: BTreeMap::new(),
@@ -193,6 +196,28 @@ impl<N: Node> Tenure<N> {
         self.proposed.clear();
     }
 
+    pub(crate) fn note_voters(
+        &mut self,
+        old: &Record<N>,
+        new: &Record<N>,
+        peers: &BTreeMap<N, Peer>,
+    ) {
+        if new.voters.len() > 1 {
+            self.former_voters = None;
+        } else if loses_majority(old, peers) {
+            self.former_voters = Some(old.voters.clone());
+        }
+    }
+
+    pub(crate) fn note_removal(&mut self, node: N) {
+        self.former_voters.take_if(|voters| voters.contains_key(&node));
+    }
+
+    /// Whether it has yet to return the votes that it took when other nodes shut down.
+    pub fn owes_votes(&self, record: &Record<N>) -> bool {
+        self.former_voters.as_ref().is_some_and(|voters| *voters != record.voters)
+    }
+
     /// What an earlier incarnation has confirmed says nothing about the copy.
     pub(crate) fn note_incarnation(&mut self, node: N, incarnation: Incarnation) {
         self.links.retain(|other, link| *other != node || link.incarnation == incarnation);
@@ -287,10 +312,14 @@ impl<N: Node> Tenure<N> {
             if let Some(goal) = &self.goal {
                 self.approach(goal, &mut next, peers);
             }
-            let stays =
-                peers.get(&next.primary).is_some_and(|own| own.presence == Presence::Staying);
-            if stays && loses_majority(&next, peers) {
-                next.give_primary_the_only_vote();
+            match (peers.get(&next.primary).map(|own| own.presence), &self.former_voters) {
+                (Some(Presence::Staying), _) if loses_majority(&next, peers) => {
+                    next.give_primary_the_only_vote();
+                }
+                (Some(Presence::Leaving), Some(voters)) if next.primary == record.primary => {
+                    next.voters.clone_from(voters);
+                }
+                _ => {}
             }
         }
         let is_open = !self.is_settled || self.is_contested || !self.proposed.is_empty();

@@ -22,7 +22,7 @@ use crate::client::{Client, Patience};
 /// How long the process may take to end after it said that all is done.
 const END_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// How often a process that cannot be held by a descriptor is looked at.
+/// How often a lock, or a process that cannot be held by a descriptor, is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The flags of `down`.
@@ -45,6 +45,16 @@ pub(crate) async fn run(
     let has_service = data
         .zip(client.door().local())
         .is_some_and(|(data, socket)| service::check_supported(data, socket).is_ok());
+    let is_changing =
+        || data.is_some_and(|data| is_locked(data, runtime::AGENT_LOCK)) && gone(client);
+    if lasts(is_changing, END_TIME_MAX).await {
+        return Err(Complaint::new("busy", "the agent is running, but its socket is closed")
+            .because("it is starting or shutting down, and may be waiting for a volume's primary")
+            .hint("see DATA/agent.log, and repeat this command before you turn the host off")
+            .into());
+    }
+    let has_tasks =
+        || args.stop_tasks && data.is_some_and(|data| is_locked(data, runtime::KEEPER_LOCK));
     let answer = match client.get("/v1/status").await {
         Ok(answer) => answer,
         Err(failed) if failed.code() == Some("unreachable") && gone(client) => {
@@ -52,14 +62,8 @@ pub(crate) async fn run(
                 // systemd may be about to restart an agent that failed.
                 service::stop().await?;
             }
-            if args.stop_tasks && data.is_some_and(keeper_lives) {
-                return Err(Complaint::new(
-                    "tasks_left",
-                    "the agent is not running, but its tasks are",
-                )
-                .because("their keeper is still running, and stopping them needs the agent")
-                .hint("starling up && starling down --stop-tasks")
-                .into());
+            if has_tasks() {
+                return Err(tasks_left());
             }
             match out.format {
                 Format::Json => out.json(br#"{"running":false}"#)?,
@@ -71,7 +75,12 @@ pub(crate) async fn run(
         Err(failed) => return Err(failed),
     };
     let status: Status = answer.parse()?;
-    stop_agent(client, &status, DownRequest { stop_tasks: args.stop_tasks }).await?;
+    let request = DownRequest { stop_tasks: args.stop_tasks };
+    if stop_agent(client, &status, request).await? == Exit::Unconfirmed
+        && lasts(has_tasks, END_TIME_MAX).await
+    {
+        return Err(tasks_left());
+    }
     if has_service {
         service::stop().await?;
         if service::is_enabled().await {
@@ -87,21 +96,44 @@ pub(crate) async fn run(
     Ok(0)
 }
 
+fn tasks_left() -> Failed {
+    Complaint::new("tasks_left", "the agent is not running, but its tasks are")
+        .because("their keeper is still running, and stopping them needs the agent")
+        .hint("starling up && starling down --stop-tasks")
+        .into()
+}
+
+/// Whether the condition holds for all of that time.
+async fn lasts(condition: impl Fn() -> bool, time: Duration) -> bool {
+    let ended = async {
+        while condition() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::time::timeout(time, ended).await.is_err()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Confirmed,
+    /// Its answer was lost, or it was killed.
+    Unconfirmed,
+}
+
 /// Asks the agent to exit, and waits for its process if that is on this host.
 pub(crate) async fn stop_agent(
     client: &mut Client,
     status: &Status,
     request: DownRequest,
-) -> Result<(), Failed> {
+) -> Result<Exit, Failed> {
     // Another host's process cannot be watched from here: its word has to do.
     let is_here = client.door().local().is_some();
     let process = if is_here { Process::of(status.pid) } else { Process::Gone };
-    match client.post("/v1/down", &request, Patience::Unlimited).await {
-        Ok(_done) => {}
-        // It may be gone before its answer was read.
-        Err(failed) if failed.code() == Some("broken") => {}
+    let exit = match client.post("/v1/down", &request, Patience::Unlimited).await {
+        Ok(_done) => Exit::Confirmed,
+        Err(failed) if failed.code() == Some("broken") => Exit::Unconfirmed,
         Err(failed) => return Err(failed),
-    }
+    };
     if !process.ended_within(END_TIME_MAX) {
         return Err(Complaint::new(
             "timeout",
@@ -115,13 +147,13 @@ pub(crate) async fn stop_agent(
         .hint(format!("kill {}   its tasks keep running", status.pid))
         .into());
     }
-    Ok(())
+    Ok(exit)
 }
 
-/// Whether a keeper of this data directory holds its lock; it outlives the agent with the tasks.
-fn keeper_lives(data: &Path) -> bool {
+/// Whether the agent or the keeper holds its lock. The keeper outlives the agent with the tasks.
+fn is_locked(data: &Path, lock: &str) -> bool {
     use rustix::fs::{FlockOperation, flock};
-    std::fs::File::open(data.join("run").join(runtime::KEEPER_LOCK))
+    std::fs::File::open(data.join("run").join(lock))
         .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 

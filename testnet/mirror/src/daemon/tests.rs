@@ -504,11 +504,13 @@ fn voters(cluster: &Cluster) -> Option<usize> {
 #[test]
 fn a_closing_primary_keeps_its_replica_and_its_voters() -> Outcome {
     let mut cluster = healthy(3, 16 * MIB)?;
-    announce(&cluster, &[0], Presence::Closing)?;
-    announce(&cluster, &[1, 2], Presence::Leaving)?;
     let is_released =
         |cluster: &Cluster| [1, 2].iter().any(|host| !cluster.status(*host).is_needed);
-    assert!(!cluster.run_until((60_000, 100), is_released)?);
+    for _ in 0..60 {
+        announce(&cluster, &[0], Presence::Closing)?;
+        announce(&cluster, &[1, 2], Presence::Leaving)?;
+        assert!(!cluster.run_until((1000, 100), is_released)?);
+    }
     write(&mut cluster, ONE, 1)?;
     announce(&cluster, &[0], Presence::Leaving)?;
     cluster.run(200)?;
@@ -545,4 +547,29 @@ fn a_node_that_shuts_down_does_not_wait_for_a_lost_primary() -> Outcome {
     cluster.run(2000)?;
     cluster.cut_power(0);
     shut_down(&mut cluster, &[1, 2])
+}
+
+#[test]
+fn a_primary_that_shut_down_last_starts_with_either_other_node() -> Outcome {
+    for other in [1, 2] {
+        let mut cluster = healthy(3, 16 * MIB)?;
+        shut_down(&mut cluster, &[1, 2])?;
+        write(&mut cluster, ONE, 1)?;
+        announce(&cluster, &[0], Presence::Leaving)?;
+        cluster.run(2000)?;
+        cluster.cut_power(0);
+        [0, other].into_iter().for_each(|host| cluster.boot(host));
+        cluster.expect("the primary", |cluster| cluster.primary() == Ok(0))?;
+        assert_eq!(read(&mut cluster, OWN)?, 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_primary_whose_agent_died_in_its_shutdown_releases_the_others() -> Outcome {
+    let mut cluster = healthy(3, 16 * MIB)?;
+    announce(&cluster, &[0], Presence::Closing)?;
+    cluster.run(9000)?;
+    shut_down(&mut cluster, &[1, 2])?;
+    write(&mut cluster, ONE, 1)
 }
