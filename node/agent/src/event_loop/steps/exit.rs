@@ -26,7 +26,7 @@ impl Running {
         if let Some((going, _, _)) = &self.down
             && *going == How::TasksStop
         {
-            // A drain goes on; whoever asks again is answered when it is over.
+            // A repeated request is answered when the drain ends.
             self.down_too.push(done);
             return Vec::new();
         }
@@ -54,12 +54,12 @@ impl Running {
         written && (*how == How::TasksStay || self.core.is_drained() || late)
     }
 
-    /// Closes the doors, then everything behind them.
+    /// Closes the listeners, and then the parts behind them.
     pub(super) async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
         let Self { gossip, runtime, parts, work, down, down_too, socket_path, questions, .. } =
             self;
         drop(questions);
-        // The local door goes first, so that whoever waits for it to vanish sees it vanish.
+        // The socket goes first, because clients wait for it to disappear.
         if let Err(error) = std::fs::remove_file(&socket_path) {
             tracing::debug!(%error, "the socket was gone already");
         }
@@ -77,15 +77,15 @@ impl Running {
         if let Some(shutdown) = shutdown {
             shutdown.run(&runtime, self.runtime_events).await;
         }
+        // This comes before any wait for other nodes, because it releases the floating addresses.
+        crate::network::close(&parts.network, tasks_stay).await;
         if !tasks_stay {
             mirrors::shutdown::finish(&parts.volumes).await;
         }
-        // It stays as long as a task does, and is started again when it is needed.
-        crate::network::close(&parts.network, tasks_stay).await;
         runtime.stop_keeper();
         if let Some((_, done, _)) = down {
             for done in down_too.into_iter().chain([done]) {
-                // Whoever asked may have left.
+                // The client may have disconnected.
                 let _ = done.send(());
             }
         }
