@@ -72,7 +72,7 @@ def overdue_backup_warns_and_is_made_up(cluster):
     n1 = cluster.first
     repository = quick_repository(n1)
     configure(n1, repository)
-    due = datetime.now(UTC) + timedelta(seconds=20)
+    due = datetime.now(UTC) + timedelta(seconds=45)
     configure(n1, repository, schedule=f"{due.second} {due.minute} {due.hour} * * *")
     assert not warns(n1)
     power_off_together(cluster.hosts)

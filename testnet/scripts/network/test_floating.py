@@ -53,6 +53,23 @@ def staying_on(cluster, host):
         time.sleep(0.2)
 
 
+def test_kubeconfig_trusts_new_and_released_certificates(cluster, request):
+    """It runs first, so that the kubeconfig and the agents are older than the address."""
+    kubectl = cluster.kubectl()
+    holder = request.getfixturevalue("holder")
+    other = standby_of(cluster, holder)
+    addresses = [ADDRESS, holder.address, other.address]
+    expect_access(kubectl, *addresses)
+    expect_access(trusting_only(cluster, other), other.address)
+
+    with released_certificate(cluster, holder):
+        expect_access(trusting_only(cluster, holder), holder.address, strict=False)
+        later = replace(kubectl, config=cluster.scratch / "later.kubeconfig")
+        later.config.write_text(other.cli("kubeconfig").stdout)
+        assert setting(later, "..server") == f"https://{ADDRESS}:{PORT}"
+        expect_access(later, *addresses, strict=False)
+
+
 def test_serves_and_survives_its_holder(cluster, holder):
     other = standby_of(cluster, holder)
     listed = [{"address": ADDRESS, "holders": [holder.name], "standby": [other.name]}]
@@ -107,20 +124,6 @@ def test_listeners_answer_on_it(cluster, holder):
         assert "apps" in json.loads(run(*get, f"http://{ADDRESS}:8180/v2/apps").stdout)
     finally:
         holder.cli("up", "--http-listen", "off", "--marathon-listen", "off")
-
-
-def test_kubeconfig_trusts_new_and_released_certificates(cluster, holder):
-    kubectl, other = cluster.kubectl(), standby_of(cluster, holder)
-    addresses = [ADDRESS, holder.address, other.address]
-    expect_access(kubectl, *addresses)
-    expect_access(trusting_only(cluster, other), other.address)
-
-    with released_certificate(cluster, holder):
-        expect_access(trusting_only(cluster, holder), holder.address, strict=False)
-        later = replace(kubectl, config=cluster.scratch / "later.kubeconfig")
-        later.config.write_text(other.cli("kubeconfig").stdout)
-        assert setting(later, "..server") == f"https://{ADDRESS}:{PORT}"
-        expect_access(later, *addresses, strict=False)
 
 
 def test_drain_hands_over(cluster, holder):

@@ -50,6 +50,8 @@ DAMAGE = {
     "tunnel down": "router ip link set wg0 down",
     "tunnel deleted": "router ip link delete wg0",
 }
+# A peer's own repair starts a handshake, which would hide a failure to reconnect.
+BESIDE_INTACT_PEER = {"uplink addresses", "tunnel down", "tunnel deleted"}
 
 
 def answers(sensor):
@@ -105,8 +107,9 @@ def test_every_damage(cluster, seed, size):
             answers(sensors[host])
             wait_until_working(host, f"after {name}", RECOVERY_SECONDS)
 
-        for start in range(0, len(names), len(hosts)):
-            batch = names[start : start + len(hosts)]
+        pairs = [name for name in names if name not in BESIDE_INTACT_PEER]
+        batches = [pairs[start : start + 2] for start in range(0, len(pairs), 2)]
+        for batch in batches + [[name] for name in names if name in BESIDE_INTACT_PEER]:
             list(pool.map(partial(wait_until_working, what=f"before {batch}"), hosts))
             list(pool.map(damage, hosts, batch))
     for host in hosts:

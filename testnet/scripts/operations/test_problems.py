@@ -211,9 +211,9 @@ def test_faults_of_partitions_and_administrators(cluster):
         causes = [
             faults.missing_secret(cluster, n3),
             faults.split_volume(cluster, n3),
-            faults.disabled_forwarding(n1),
             faults.skewed_clock(cluster, n2),
             faults.failing_acme_order(cluster),
+            faults.disabled_forwarding(n1),
         ]
         expected = [repairs.enter_context(cause) for cause in causes]
         expect_listed_in_time(cluster.hosts, expected, first_seen)

@@ -136,6 +136,13 @@ def test_volume_without_agents_is_served_until_its_task_has_ended(cluster):
     n1.up()
     ended.wait_healthy(successor)
     busy.wait_healthy(n2)
+
+    # An agent that sees both holders as dead must leave their volume alone.
+    for host in (n2, n3):
+        host.cli("down")
+    time.sleep(PROMOTION_DELAY + 2)
+    cluster.recover()
+    busy.wait_healthy(n2)
     staying.expect_on(n2)
     assert (staying.task(n2), mirror_pids(n2), mirror_pids(n3)) == before
 

@@ -44,6 +44,23 @@ def test_heal_drops_rebooted_original(cluster: Cluster) -> None:
     _expect_survivor(cluster, "web", n3, replacement, loser=n2)
 
 
+def test_replacement_restarts_while_original_is_lost(cluster: Cluster) -> None:
+    _, n2, n3 = cluster.hosts
+    _start_on_n2(cluster, "web")
+    n2.power_off()
+    _healthy_server(n3, "web")
+    before = _epochs(n3)
+    n3.power_off()
+    n3.boot()
+    _healthy_server(n3, "web")
+    expect("the replacement keeps its claim", _epochs(n3), before)
+
+
+def _epochs(host: Host) -> list[int]:
+    tasks = host.items("ps", "-a", "web")
+    return [task["epoch"] for task in tasks if task["node_name"] == host.name]
+
+
 def _server(job: str) -> list[str]:
     return ["httpd", "-f", "-h", f"/{job}"]
 

@@ -89,6 +89,7 @@ def sql(kubectl, statement):
 
 @pytest.fixture
 def shop(load_image):
+    load_image("nginx", DEFAULT_IMAGE)
     load_image("postgres", "postgres:15")
     return CHARTS / "shop"
 

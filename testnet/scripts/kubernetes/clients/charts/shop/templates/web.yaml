@@ -17,9 +17,8 @@ spec:
         checksum/page: {{ sha256sum .Values.edition }}
     spec:
       containers:
-        - name: httpd
-          image: busybox:1.37
-          command: [sh, -ec, "trap exit TERM; httpd -f -h /www & wait"]
+        - name: nginx
+          image: nginx:1.16.0
           ports:
             - {name: http, containerPort: 80}
           readinessProbe:
@@ -27,7 +26,7 @@ spec:
             periodSeconds: 1
           volumeMounts:
             # Only a new pod sees a change of a subPath.
-            - {name: page, mountPath: /www/index.html, subPath: index.html}
+            - {name: page, mountPath: /usr/share/nginx/html/index.html, subPath: index.html}
       volumes:
         - {name: page, configMap: {name: page}}
 ---
