@@ -252,3 +252,12 @@ def fetch(host: Host, url: str, *flags: Arg) -> str:
 
 def status(host: Host, url: str, *flags: Arg) -> str:
     return fetch(host, url, "--no-fail", "-o", "/dev/null", "-w", "%{http_code}", *flags)
+
+
+@contextmanager
+def entry_node(host: Agent) -> Iterator[None]:
+    host.cli("node", "label", host.name, "starling.entry")
+    try:
+        yield
+    finally:
+        host.cli("node", "label", host.name, "--rm", "starling.entry")

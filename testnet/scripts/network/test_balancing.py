@@ -23,6 +23,7 @@ from .steps import (
     WEB_HOST,
     WEB_PORT,
     client_on,
+    entry_node,
     exchange,
     expect_connected,
     expect_no_failure,
@@ -125,7 +126,12 @@ def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
     wait_until("the replica", lambda: run(*CURL, f"http://{n1.address}:8083/").stdout, TIMEOUT)
     time.sleep(WARM_UP_SECONDS)
     post = ["-m", "POST", "-d", "not repeatable", "-host", "sole.test"]
-    with outside_load(f"http://{n1.address}:8083/"), outside_load(f"http://{n1.address}/", *post):
+    # The replacement may start on n3, which shares no subnet with n1.
+    with (
+        entry_node(n1),
+        outside_load(f"http://{n1.address}:8083/"),
+        outside_load(f"http://{n1.address}/", *post),
+    ):
         n1.cli("node", "drain", n2.name)
         eventually("the drain", lambda: n2.name in tasks_of(cluster, "sole"), False)
         ready_tasks(cluster, "sole")

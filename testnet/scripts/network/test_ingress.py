@@ -23,6 +23,7 @@ from .steps import (
     WEB_HOST,
     WEB_PORT,
     client_on,
+    entry_node,
     exchange,
     fetch,
     nodes,
@@ -39,7 +40,6 @@ from .toolbox import LARGE_BYTES, TOOLBOX, UDP_PORT
 
 # Flags after the image would go to the container.
 SUBMIT = [*RUN, "--json", "-d", "--replicas", "1"]
-ENTRY_LABEL = "starling.entry"
 PUBLIC_ADDRESS = "203.0.113.2"
 
 
@@ -57,15 +57,6 @@ def expect_echo(*wsdump: str) -> None:
 
 def answers(*request: str) -> bool:
     return run("curl", "-fsm1", *request, check=False).returncode == 0
-
-
-@contextmanager
-def entry_node(host: Host) -> Iterator[None]:
-    host.cli("node", "label", host.name, ENTRY_LABEL)
-    try:
-        yield
-    finally:
-        host.cli("node", "label", host.name, "--rm", ENTRY_LABEL)
 
 
 @contextmanager
