@@ -21,7 +21,7 @@ use tokio::sync::OwnedMutexGuard;
 
 pub use self::console::Console;
 pub use self::container::{Container, Last};
-pub use self::files::Files;
+pub use self::files::{Files, hold};
 pub(crate) use self::find::with_job;
 pub(crate) use self::reaper::run as reap;
 pub use self::remove::RemoveOptions;

@@ -27,3 +27,5 @@ pub mod usage;
 mod volumes;
 
 pub use gossip::IDENTITY_FILE;
+
+pub use self::projects::outdated::set_aside;

@@ -10,6 +10,7 @@ pub(crate) mod duplicates;
 mod home;
 pub(crate) mod impact;
 mod inventory;
+pub(crate) mod outdated;
 mod parser;
 mod preflight;
 mod prerequisites;

@@ -13,6 +13,7 @@ mod housekeeping;
 mod identity;
 mod lookup;
 pub(crate) mod mirrors;
+pub(crate) mod parts;
 pub(crate) mod problems;
 pub(crate) mod removal;
 pub(crate) mod subtrees;

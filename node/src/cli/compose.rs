@@ -2,10 +2,11 @@
 
 mod deployment;
 mod down;
+mod editor;
 mod edits;
+mod files;
 mod images;
 mod import;
-mod import_hooks;
 mod lifecycle;
 mod listing;
 mod local;
@@ -86,7 +87,9 @@ enum ComposeCommand {
     /// Run a command in a new container of a service
     Run(run::RunArgs),
     /// Copy files between this machine and SERVICE:PATH
-    Cp(services::CopyArgs),
+    Cp(files::CopyArgs),
+    /// Change a live file in $EDITOR, also while its service is down
+    Edit(editor::EditorArgs),
     /// Print the project as Compose reads it
     Config(ConfigArgs),
     /// Print the version
@@ -188,7 +191,8 @@ pub(crate) async fn run(
             or_interrupt(services::logs(&args, &deployment, client, out)).await
         }
         ComposeCommand::Exec(args) => services::exec(args, &deployment, client).await,
-        ComposeCommand::Cp(args) => services::cp(args, &deployment, client, out).await,
+        ComposeCommand::Cp(args) => files::cp(args, &deployment, client, out).await,
+        ComposeCommand::Edit(args) => editor::edit(args, &deployment, client, out).await,
         ComposeCommand::Run(args) => run::run(args, &deployment, client, out).await,
         // These need no project of the cluster, and were answered before.
         ComposeCommand::Ls(_) | ComposeCommand::Config(_) | ComposeCommand::Version { .. } => Ok(0),

@@ -14,5 +14,5 @@ pub(crate) mod stop;
 pub(crate) mod update;
 pub(crate) mod upload;
 pub(crate) mod wait;
-mod waiting;
+pub(crate) mod waiting;
 pub(crate) mod why;

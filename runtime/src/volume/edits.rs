@@ -1,11 +1,13 @@
 //! Delivers the edits of a checkout to a volume that tasks also write. Everything blocks.
 //!
 //! The [`History`] has each file as it was last delivered. A file is sent if the checkout's differs from
-//! that, and is written only if the volume's does not. Nothing is ever deleted.
+//! that, and is written or deleted only if the volume's does not.
 //!
 //! Invariant: only an overwrite replaces a file that a task may have written, or adds to its directory.
 
 mod apply;
+mod checkout;
+mod deletion;
 mod list;
 mod scan;
 #[cfg(test)]
@@ -22,6 +24,7 @@ use rustix::fs::{FileType, OFlags, Stat};
 use serde::{Deserialize, Serialize};
 
 pub use self::apply::{Report, apply};
+pub use self::checkout::{Checkout, Commit};
 pub use self::list::reencode_list;
 use self::list::{Action, Edit, Edits};
 pub use self::scan::Scan;
@@ -33,6 +36,7 @@ const CAPTURED_MAX: usize = 100_000;
 const FILES_MAX: usize = 250_000;
 const PATH_BYTES_MAX: usize = 32 << 20;
 const FORMER_MAX: usize = 8;
+const HOLDERS_MAX: usize = 4;
 const ALWAYS_READ_BYTES: u64 = 64 << 10;
 
 fn too_large(what: &str) -> io::Error {
@@ -125,9 +129,29 @@ struct Delivered {
     /// Another checkout has been compared with that copy, and `version` is that checkout's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_compared: bool,
+    /// The ids of checkouts that have had this version, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    holders: Vec<u32>,
+    /// The time of a Git commit that has the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    committed: Option<i64>,
+    /// Its only holder has deleted it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_deleted: bool,
 }
 
 impl Delivered {
+    fn new(version: Version, at: i64, may_be_data: bool) -> Self {
+        let (former, holders, committed, is_compared, is_deleted) = Default::default();
+        Self { version, at, former, may_be_data, is_compared, holders, committed, is_deleted }
+    }
+
+    fn add_holder(&mut self, checkout: Option<u32>, committed: Option<i64>) {
+        let others = self.holders.iter().copied().filter(|other| Some(*other) != checkout);
+        self.holders = checkout.into_iter().chain(others).take(HOLDERS_MAX).collect();
+        self.committed = committed;
+    }
+
     /// Whether only an overwrite may replace it by this version. One that is older than the first which
     /// the volume got comes from a backup.
     fn is_protected_from(&self, new: Version) -> bool {
@@ -161,6 +185,11 @@ impl History {
         for top in &self.untracked {
             self.copied_at.entry(top.clone()).or_insert(saved_at_ms);
         }
+    }
+
+    /// The record of a file, unless a checkout has deleted that.
+    fn current(&self, path: &str) -> Option<&Delivered> {
+        self.files.get(path).filter(|old| !old.is_deleted)
     }
 
     /// When the volume last got this path.
@@ -216,28 +245,24 @@ impl History {
                     names.map(|name| join(&path, &name)).filter(|inner| !kept.contains(inner)),
                 );
             }
-            self.files.insert(
-                path,
-                Delivered {
-                    version,
-                    at,
-                    former: Vec::new(),
-                    may_be_data: author != Some(stat.st_uid),
-                    is_compared: false,
-                },
-            );
+            self.files.insert(path, Delivered::new(version, at, author != Some(stat.st_uid)));
         }
         Ok(())
     }
 
-    fn record(&mut self, path: String, Edit { version, action, .. }: Edit, at: i64) {
-        let old = self.files.remove(&path);
-        let may_be_data =
-            action != Action::Overwrite && old.as_ref().is_some_and(|old| old.may_be_data);
+    fn record(&mut self, path: String, edit: Edit, checkout: Option<u32>, at: i64) {
+        let (old, Edit { version, action, committed, .. }) = (self.files.remove(&path), edit);
+        let may_be_data = action != Action::Overwrite
+            && old.as_ref().is_some_and(|old| old.may_be_data && !old.is_deleted);
         let former =
             old.into_iter().flat_map(|old| [old.version.hash].into_iter().chain(old.former));
         let former = former.filter(|hash| *hash != version.hash).take(FORMER_MAX).collect();
-        self.files
-            .insert(path, Delivered { version, at, former, may_be_data, is_compared: may_be_data });
+        let mut new = Delivered {
+            former,
+            is_compared: may_be_data,
+            ..Delivered::new(version, at, may_be_data)
+        };
+        new.add_holder(checkout, committed);
+        self.files.insert(path, new);
     }
 }

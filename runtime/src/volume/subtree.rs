@@ -116,7 +116,7 @@ pub fn remove(root: BorrowedFd<'_>, path: &str) -> io::Result<()> {
 }
 
 /// Replaces nothing. A missing source is no error.
-fn rename(root: BorrowedFd<'_>, from: &str, to: &str) -> io::Result<()> {
+pub(super) fn rename(root: BorrowedFd<'_>, from: &str, to: &str) -> io::Result<()> {
     if open_at(root, from, OFlags::PATH | OFlags::NOFOLLOW)
         .is_err_and(|error| error == Errno::NOENT)
     {
@@ -124,6 +124,19 @@ fn rename(root: BorrowedFd<'_>, from: &str, to: &str) -> io::Result<()> {
     }
     let ((source, old), (target, new)) = (parent(root, from)?, parent(root, to)?);
     Ok(rustix::fs::renameat_with(source, old, target, new, RenameFlags::NOREPLACE)?)
+}
+
+/// Replaces the root's content, which is only this directory and those above it, by that of the directory.
+pub fn hoist(root: BorrowedFd<'_>, path: &str) -> io::Result<()> {
+    let (inner, outer) = (open_at(root, path, OFlags::DIRECTORY)?, path.split('/').next());
+    let metadata = super::RootMetadata::of(inner.as_fd())?;
+    // The directory may have an entry with the name of the outermost.
+    rename(root, outer.unwrap_or(path), Staging::NAME)?;
+    for name in tree::names(inner.as_fd())? {
+        rustix::fs::renameat_with(&inner, &name[..], root, &name[..], RenameFlags::NOREPLACE)?;
+    }
+    remove(root, Staging::NAME)?;
+    metadata.apply(root)
 }
 
 /// New content that waits in the tree's root. Dropping it deletes it. A tree has one at a time.
@@ -146,21 +159,38 @@ impl Staging {
 
     /// Reads the output of [`export`].
     pub fn unpack(&mut self, archive: impl Read, is_file: bool) -> io::Result<()> {
-        ownership::create_below(&self.root, &self.content)?;
-        super::import(
-            open_at(self.root.as_fd(), &self.content, OFlags::DIRECTORY)?.as_fd(),
-            archive,
-        )?;
+        super::import(self.directory()?.as_fd(), archive)?;
         if is_file {
             self.content = format!("{}/{FILE_NAME}", self.content);
         }
         Ok(())
     }
 
+    /// The empty directory that becomes the content.
+    pub fn directory(&mut self) -> io::Result<OwnedFd> {
+        ownership::create_below(&self.root, &self.content)?;
+        Ok(open_at(self.root.as_fd(), &self.content, OFlags::DIRECTORY)?)
+    }
+
     /// Moves what is at `path` to `aside`, and the content there, if any. The `kept` paths stay.
     pub fn install(self, path: &str, aside: &str, kept: &BTreeSet<String>) -> io::Result<()> {
         replace(self.root.as_fd(), [&self.content, path, aside].map(str::to_owned), kept)?;
         Ok(rustix::fs::syncfs(&self.root)?)
+    }
+
+    /// Replaces what is at `path` by the content, if any, in one step. The old data is deleted.
+    pub fn exchange(self, path: &str) -> io::Result<()> {
+        let root = self.root.as_fd();
+        let exists = |path| open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
+        match (exists(&self.content), exists(path)) {
+            (true, true) => {
+                let ((from, new), (to, name)) = (parent(root, &self.content)?, parent(root, path)?);
+                rustix::fs::renameat_with(from, new, to, name, RenameFlags::EXCHANGE)?;
+            }
+            (true, false) => rename(root, &self.content, path)?,
+            (false, _) => rename(root, path, &self.content)?,
+        }
+        Ok(rustix::fs::syncfs(root)?)
     }
 
     /// Replaces the entries of the root itself, except the `kept` names and earlier copies.

@@ -4,6 +4,7 @@
 //! started nothing, and the same command resumes it.
 
 mod choice;
+mod part;
 mod path;
 mod replace;
 mod replacement;
@@ -59,6 +60,8 @@ struct Restore {
     cards: BTreeMap<NodeId, NodeCard>,
     /// Whether the original cluster may be using the same shares.
     is_beside_original: bool,
+    /// The directory of a project volume's snapshot that fills a volume, instead of all of it.
+    source_part: Option<String>,
     report: RestoreReport,
 }
 
@@ -141,6 +144,7 @@ impl Restore {
             progress: progress.clone(),
             is_beside_original,
             cards,
+            source_part: None,
             report: RestoreReport::default(),
         })
     }
@@ -155,10 +159,16 @@ impl Restore {
         if request.backup.id.is_none() {
             choice::check_listing(&repository)?;
         }
+        let part = match &request.volume {
+            Some(wanted) => backups.volumes.part(&self.principal, &wanted.name).await?,
+            None => None,
+        };
         let backup = match (&request.backup.id, &request.volume) {
             (Some(id), _) => repository.catalog.find(Some(id))?,
             (None, Some(wanted)) => {
-                choice::for_volume(&repository, wanted, request.backup.repository.is_some()).await?
+                let saved =
+                    part.as_ref().map_or(wanted.clone(), |part| part::saved_as(part, wanted));
+                choice::for_volume(&repository, &saved, request.backup.repository.is_some()).await?
             }
             (None, None) => choice::for_cluster(&repository)?,
         };
@@ -168,7 +178,10 @@ impl Restore {
         (self.report.id, self.report.time) = (backup.id.clone(), Some(backup.time));
         backups.agent.audit(&self.principal, "restore_backup", &backup.id);
         if let Some(wanted) = request.volume {
-            return self.one_volume(&manifest, wanted).await;
+            return match part {
+                Some(part) => self.part(&manifest, &part, wanted).await,
+                None => self.one_volume(&manifest, wanted).await,
+            };
         }
         let earlier = choice::complete_before(&repository, &backup);
         let offer_earlier = |error: ServiceError| match &earlier {
@@ -278,6 +291,10 @@ impl Restore {
         destination: Destination,
     ) -> Result<(), ServiceError> {
         let snapshot = content.snapshot.clone();
+        let destination = match &self.source_part {
+            Some(part) => Destination::Inner(part.clone(), destination.into()),
+            None => destination,
+        };
         let complaint = match self.unpack_on(node, content, destination).await {
             Err(error) if error.code() == "backup_failed" => error.complaint(),
             result => return result,

@@ -21,8 +21,8 @@ use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::clock::wall_now;
 use crate::host::grants::{Grants, resolve};
 use crate::images::in_store;
-use crate::volumes::directories;
 use crate::volumes::fill::{self, Fill, Target};
+use crate::volumes::{Name, directories, subtrees};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Destination {
@@ -31,6 +31,10 @@ pub(super) enum Destination {
     Image(Digest, Vec<Reference>),
     /// One file or directory, by its relative path.
     Part(Root, String),
+    /// A project volume, its copy, and the path of a named volume in it.
+    ProjectPart(Name, u64, String),
+    /// A volume or a project's part that gets only this directory of the snapshot.
+    Inner(String, Box<Self>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,7 +59,24 @@ pub(super) async fn run(
             false => Err(crate::jobs::grants::denial("the restore", path, node)),
         }
     };
+    let (inner, destination) = match destination {
+        Destination::Inner(inner, destination) => (Some(inner), *destination),
+        destination => (None, destination),
+    };
+    let volume_files = |restic, content: Content, name: &str| {
+        let label = format!("restoring volume {name} on {node}");
+        let Some(inner) = inner.clone() else {
+            return files(backups, restic, (content, None), label, progress);
+        };
+        let source = (Content { root: None, ..content }, Some(inner.clone()));
+        hoisted(files(backups, restic, source, label, progress), inner)
+    };
     match destination {
+        Destination::Inner(..) => Err(failed("the destination is invalid")),
+        Destination::ProjectPart(name, copy, part) => {
+            let files = volume_files(restic, content, &name.1);
+            subtrees::refill(&backups.volumes, (name, copy), part, files).await.map(|()| Vec::new())
+        }
         Destination::Part(root, inner) => {
             let root = match root {
                 Root::Volume(id) => directories::open(&backups.volumes, id).await?.into(),
@@ -78,18 +99,8 @@ pub(super) async fn run(
             ))
         }
         Destination::Volume(name, target) => {
-            Box::pin(fill::fill(
-                &backups.volumes,
-                target,
-                files(
-                    backups,
-                    restic,
-                    (content, None),
-                    format!("restoring volume {name} on {node}"),
-                    progress,
-                ),
-            ))
-            .await
+            Box::pin(fill::fill(&backups.volumes, target, volume_files(restic, content, &name)))
+                .await
         }
         Destination::Path(path) => {
             let (real, is_file) = (allowed(&path).await?, content.root.is_none());
@@ -145,6 +156,25 @@ fn files(
         content.root.map_or(Ok(()), |metadata| metadata.apply(root)).map_err(failed)?;
         rustix::fs::syncfs(root).map_err(failed)
     })
+}
+
+/// Makes one directory of the restored files their root.
+fn hoisted(files: Fill, inner: String) -> Fill {
+    Box::new(move |root| {
+        files(root)?;
+        runtime::volume::subtree::hoist(root, &inner).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => no_such_file(inner.as_ref()),
+            _ => failed(error),
+        })?;
+        rustix::fs::syncfs(root).map_err(failed)
+    })
+}
+
+fn no_such_file(path: &Path) -> ServiceError {
+    let complaint =
+        Complaint::new("no_such_file", format!("the backup does not have {}", path.display()));
+    let hint = "give its path in the volume, or the id of an earlier backup";
+    ServiceError::new(ErrorKind::NotFound, complaint.hint(hint))
 }
 
 fn open_directory(path: &Path) -> io::Result<File> {
@@ -266,12 +296,7 @@ fn place_part(root: &File, path: &Path, files: Fill) -> Result<Option<PathBuf>, 
             .is_ok()
     };
     if !has(&staged, path) {
-        let complaint =
-            Complaint::new("no_such_file", format!("the backup does not have {}", path.display()));
-        return Err(ServiceError::new(
-            ErrorKind::NotFound,
-            complaint.hint("give its path in the volume, or the id of an earlier backup"),
-        ));
+        return Err(no_such_file(path));
     }
     // Directories above it that were deleted return with it.
     let path = path

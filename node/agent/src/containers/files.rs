@@ -77,7 +77,7 @@ impl Drop for Files {
 }
 
 /// Keeps what selects the container's files, and what the node of a first start must offer.
-fn hold(spec: &mut JobSpec, home: Option<NodeId>) {
+pub fn hold(spec: &mut JobSpec, home: Option<NodeId>) {
     (spec.kind, spec.on_loss, spec.reruns) = (JobKind::Batch, OnLoss::Wait, Some(0));
     spec.update = UpdateSpec { anew: spec.update.anew, ..UpdateSpec::default() };
     for group in &mut spec.groups {

@@ -2,19 +2,20 @@
 //!
 //! Invariant: an equal name is never evidence, and neither is an equal path on another machine.
 
+mod git;
 mod invocation;
 #[cfg(test)]
 mod tests;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 use gossip_core::id::ContentHash;
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::file::checkout::Checkout;
 
+pub use self::git::commit;
 pub use self::invocation::Invocation;
 
 /// The link to the live release, as Capistrano, Deployer and Ansistrano name it.
@@ -44,6 +45,12 @@ pub fn describe(machine: String, directory: &Path, files: &[PathBuf]) -> Checkou
 pub fn client_machine() -> String {
     let id = runtime::input::read_file(Path::new("/etc/machine-id"), 4096).unwrap_or_default();
     digest(&[rustix::system::uname().nodename().to_bytes(), &id].concat())
+}
+
+/// It stays the same through a move, but not through a copy or a new clone in the same place.
+pub fn id(own: &Checkout) -> Option<u32> {
+    let text = format!("{} {}", own.machine.as_ref()?, own.inode.as_ref()?);
+    u32::from_str_radix(digest(text.as_bytes()).get(..8)?, 16).ok()
 }
 
 /// Whether there is evidence that `own`, which is on this machine, is a checkout of the same project.
@@ -97,25 +104,12 @@ fn are_releases(one: &Path, other: &Path) -> bool {
 
 /// Its remote, and its path in the repository.
 fn repository(machine: &str, directory: &Path) -> Option<String> {
-    let real = directory.canonicalize().ok()?;
-    let top = real.ancestors().find(|above| above.join(".git").exists())?;
-    let git = |arguments: &[&str]| {
-        // These commands run nothing from the repository, so it may belong to another user.
-        let output = Command::new("git")
-            .args(["-c", "safe.directory=*", "-C"])
-            .arg(directory)
-            .args(arguments)
-            .env_remove("GIT_DIR")
-            .env_remove("GIT_WORK_TREE")
-            .stdin(Stdio::null())
-            .output()
-            .ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
+    let top = git::top(directory)?;
+    let git = |arguments: &[&str]| Some(git::run(directory, arguments).ok()?.trim().to_owned());
     let url = |remote: &str| git(&["remote", "get-url", "--", remote]);
     let only = || url(&git(&["remote"]).filter(|names| names.lines().count() == 1)?);
     let remote = url("origin").or_else(only)?;
-    Some(format!("{}\0{}", address(&remote, machine, top), git(&["rev-parse", "--show-prefix"])?))
+    Some(format!("{}\0{}", address(&remote, machine, &top), git(&["rev-parse", "--show-prefix"])?))
 }
 
 /// The host and the path of a remote, which are the same over SSH and HTTPS and for every user. One

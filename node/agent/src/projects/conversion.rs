@@ -4,6 +4,7 @@
 //! new. The `up` stays on this node's disk until it has ended, and is repeated after a crash or a
 //! partition.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -21,15 +22,16 @@ use starling_api::types::Complaint;
 use starling_api::volumes::replication::ReplicationRequest;
 use starling_core::view::JobState;
 
+use super::Projects;
 use super::actions::Operator;
 use super::inventory::{Member, ProjectName};
 use super::transfer::{Transfer, failed};
-use super::{Projects, storage::mounts_part};
 use crate::access::Principal;
 use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
 use crate::host::grants::resolve;
 use crate::store::Reader;
+use crate::store::layouts::mounts_part;
 
 /// Below the data directory.
 const UNFINISHED: &str = "conversions";
@@ -46,6 +48,9 @@ pub(super) struct Conversion {
     users: Vec<String>,
     former_copies: Option<u8>,
     author: Option<u32>,
+    /// The host paths that tasks have written, and that it copies into the project volume.
+    #[serde(default)]
+    written: BTreeSet<PathBuf>,
 }
 
 fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
@@ -63,6 +68,12 @@ fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
                     })
             }
         }
+}
+
+fn copies_in(moves: &[Move], path: &Path) -> bool {
+    moves.iter().any(|step| {
+        step.is_inward && matches!(&step.original, Original::Path(_, top) if path.starts_with(top))
+    })
 }
 
 /// Two names of one directory would become two copies.
@@ -101,6 +112,7 @@ impl Conversion {
             users: Vec::new(),
             former_copies: None,
             author: None,
+            written: BTreeSet::new(),
         };
         let layout = projects.layout(&this.project).await?;
         let (moves, next) = layout.plan(&this.request.parts);
@@ -116,17 +128,17 @@ impl Conversion {
         this.former_copies = record.copies;
         let members = projects.members(principal, &this.project, None).await?;
         let ProjectName { namespace, name } = this.project.clone();
-        let written = projects
+        let mut written = projects
             .agent
             .store
             .read(move |reader| reader.project(&namespace, &name).data_paths)
             .await?;
-        let has_run = this.request.is_imported
-            || !written.is_empty()
-            || members
-                .iter()
-                .filter_map(|member| member.job.as_ref())
-                .any(|job| job.spec.written_paths().next().is_some());
+        let jobs = members.iter().filter_map(|member| member.job.as_ref());
+        written.extend(jobs.flat_map(|job| job.spec.written_paths()).map(str::to_owned));
+        let has_run = this.request.is_imported || !written.is_empty();
+        // An import that fails returns to Docker, so it moves the paths itself once it has succeeded.
+        let is_moved = |path: &PathBuf| !this.request.is_imported && copies_in(&moves, path);
+        this.written = written.iter().map(PathBuf::from).filter(is_moved).collect();
         let directory =
             this.request.home.directory.as_deref().filter(|_| !moves.is_empty()).map(resolve);
         this.author = directory
@@ -295,6 +307,18 @@ impl Conversion {
         projects: &Projects,
         operator: &Operator<'_>,
     ) -> Result<Vec<String>, ServiceError> {
+        let mut notices = self.commit(projects, operator).await?;
+        for path in &self.written {
+            notices.extend(self.transfer(projects).set_aside(path, &self.request.home).await);
+        }
+        Ok(notices)
+    }
+
+    async fn commit(
+        &self,
+        projects: &Projects,
+        operator: &Operator<'_>,
+    ) -> Result<Vec<String>, ServiceError> {
         if projects
             .layout(&self.project)
             .await
@@ -332,7 +356,7 @@ impl Conversion {
         operator: &Operator<'_>,
     ) -> Result<Vec<String>, ServiceError> {
         let layout = projects.layout(&self.project).await?;
-        let (mut moves, next): (_, Layout) = layout.plan(&self.request.parts);
+        let (moves, next): (_, Layout) = layout.plan(&self.request.parts);
         let users = self.users(projects, &moves).await?;
         for round in self.request.start_order().map_err(bad)?.iter().rev() {
             let due = users
@@ -369,15 +393,11 @@ impl Conversion {
         {
             return Err(superseded());
         }
-        moves.retain(|step| step.is_inward);
-        let is_outdated = |path: &String| {
-            moves.iter().any(|step| matches!(&step.original, Original::Path(_, moved) if Path::new(path).starts_with(moved)))
-        };
         self.change(projects, |record: &mut StorageRecord| record.layout = next.clone()).await?;
         // The commit stands. A path that stays listed only makes backups larger.
         let _listed = self
             .change(projects, |record: &mut ProjectRecord| {
-                record.data_paths.retain(|path| !is_outdated(path))
+                record.data_paths.retain(|path| !copies_in(&moves, path.as_ref()))
             })
             .await;
         let notice = format!(

@@ -29,7 +29,7 @@ pub(super) fn record(
     all
 }
 
-fn find(
+pub(super) fn find(
     directory: &Path,
     compose: &[PathBuf],
     may_read: impl Fn(&str) -> bool,

@@ -20,7 +20,7 @@ use crate::error::ServiceError;
 use crate::error::validation::bad;
 use crate::host::launch::storage::anonymous_volume;
 use crate::store::Reader;
-use crate::store::layouts::{moved_path, moved_volumes};
+use crate::store::layouts::{mounts_part, moved_path, moved_volumes};
 use crate::volumes::subtrees::{Operation, Tree};
 
 const SIZE_MIN: u64 = 1 << 30;
@@ -216,7 +216,7 @@ impl Projects {
         })
     }
 
-    /// Refuses to refill a volume or a host path whose live data is elsewhere.
+    /// Refuses a volume or a host path whose live data is elsewhere.
     pub(crate) async fn check_not_moved(
         &self,
         principal: &Principal,
@@ -237,10 +237,10 @@ impl Projects {
         };
         let complaint = Complaint::new(
             "data_moved",
-            format!("the project {} no longer uses {volume}", project.name),
+            format!("the data of {volume} has moved with the project {}", project.name),
         );
         Err(ServiceError::conflict(complaint.hint(format!(
-            "its data is in the volume {}; use that, or first run `starling compose up --copies 1`",
+            "it is in the volume {}; use that, or first run `starling compose up --copies 1`",
             project.volume().1
         ))))
     }
@@ -288,13 +288,4 @@ impl Projects {
         }
         Ok(notices)
     }
-}
-
-pub(super) fn mounts_part(spec: &JobSpec, part: &str) -> bool {
-    let mut paths = spec
-        .groups
-        .iter()
-        .filter_map(|group| group.project_volume())
-        .flat_map(|volume| volume.paths.values());
-    paths.any(|path| storage::is_within(path, part) || storage::is_within(part, path))
 }

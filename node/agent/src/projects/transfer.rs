@@ -12,6 +12,7 @@ use gossip_core::id::NodeId;
 use runtime::volume::subtree::{self, Size, Staging};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use starling_api::access::Role;
+use starling_api::file::project::Home;
 use starling_api::file::storage::{FILES, Move, Original};
 use starling_api::types::Complaint;
 use starling_api::volumes::{CopyView, ImportVolumeQuery, VolumeView, VolumesQuery};
@@ -246,6 +247,20 @@ impl Transfer<'_> {
                 blocking(original, install).await.map(|()| outside.map(|_| aside))
             }
         }
+    }
+
+    /// Moves the outdated data out of a host path. Returns a notice.
+    pub(super) async fn set_aside(&self, path: &Path, home: &Home) -> Option<String> {
+        let parent = match self.open(self.home, path, Use::Write).await {
+            Ok((parent, _)) => parent,
+            Err(error) => {
+                let (path, error) = (path.display(), error.one_line());
+                return Some(format!("{path} stays, but its data is outdated: {error}"));
+            }
+        };
+        let (path, home, volume) = (path.to_owned(), home.clone(), self.project.volume().1);
+        let work = move || super::outdated::set_aside(parent.as_fd(), &path, &home, &volume);
+        tokio::task::spawn_blocking(work).await.ok()?
     }
 
     async fn import(

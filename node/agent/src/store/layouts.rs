@@ -48,6 +48,15 @@ impl ProjectName {
     }
 }
 
+pub(crate) fn mounts_part(spec: &JobSpec, part: &str) -> bool {
+    let mut paths = spec
+        .groups
+        .iter()
+        .filter_map(|group| group.project_volume())
+        .flat_map(|volume| volume.paths.values());
+    paths.any(|path| storage::is_within(path, part) || storage::is_within(part, path))
+}
+
 /// Refuses a job that would use an outdated copy of a project's data.
 pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), ServiceError> {
     check_originals(reader, spec)?;

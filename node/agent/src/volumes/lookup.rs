@@ -161,11 +161,7 @@ pub(super) fn parse(principal: &Principal, text: &str) -> Result<Name, ServiceEr
 pub(super) fn views(reader: Reader<'_>) -> Vec<VolumeView> {
     let (mut all, usage) =
         (reader.core.volume_views(), std::cell::LazyCell::new(|| Usage::of(reader)));
-    let moved = crate::store::layouts::moved_volumes(reader);
     for volume in &mut all {
-        volume.replaced_by = moved
-            .get(&(volume.namespace.clone(), volume.name.clone()))
-            .map(|project| starling_api::file::storage::volume_name(project));
         volume.used_by = usage.names(&Item::volume(&volume.namespace, &volume.name));
     }
     all

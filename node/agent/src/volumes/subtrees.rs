@@ -23,6 +23,7 @@ use starling_api::types::Complaint;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+use super::fill::{self, Fill};
 use super::{Name, VolumeManager, blocking, directories, disk_error, holder};
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
@@ -30,6 +31,7 @@ use crate::error::validation::bad;
 use crate::error::{ErrorKind, ServiceError};
 use crate::peer::http::Path;
 use crate::peer::{lasting, majority};
+use crate::usage::Ignoring;
 
 pub(super) const PATH: &str = "/v1/local/volumes/subtrees";
 /// In a project volume, and below the data directory for other volumes, whose tasks see all files.
@@ -58,7 +60,11 @@ pub(crate) enum Operation {
         /// No task has written the files of this user.
         author: Option<u32>,
     },
+    /// Replaces a part that no task uses by the input.
+    Refill(String),
     Remove(String),
+    /// One file's content.
+    Read(String),
     /// The checkout's path is about to be replaced.
     Forget(String),
     History,
@@ -124,7 +130,12 @@ impl VolumeManager {
 }
 
 impl Tree {
-    /// The reply is an archive for an export, and otherwise JSON.
+    /// Its node and its id.
+    pub(crate) fn copy(&self) -> (NodeId, u64) {
+        (self.node, self.copy)
+    }
+
+    /// The reply is an archive for an export, the file for a read, and otherwise JSON.
     pub(crate) async fn send(
         &self,
         operation: Operation,
@@ -182,6 +193,30 @@ pub(super) async fn called(
     perform(&manager, call, holder::stream_of(body)).await.map(Body::from_stream)
 }
 
+fn aside(part: &str) -> String {
+    format!("replaced/{:.16}", ContentHash::of(part.as_bytes()).to_string())
+}
+
+/// Replaces a part of a project volume on this node. The old data stays until the new is complete.
+pub(crate) async fn refill(
+    manager: &VolumeManager,
+    (name, copy): (Name, u64),
+    part: String,
+    files: Fill,
+) -> Result<(), ServiceError> {
+    let (lock, owner) = (manager.subtree_locks.wait_for_lock(copy).await, manager.clone());
+    let root = directories::open(manager, copy).await?;
+    let work: Fill = Box::new(move |root| {
+        let (_lock, failed) = (lock, |error| disk_error(&owner, &error));
+        let mut staging = Staging::new(root).map_err(failed)?;
+        files(staging.directory().map_err(failed)?.as_fd())?;
+        let unused = owner.check_part_unused(name, part.clone(), Ignoring::Inactive);
+        tokio::runtime::Handle::current().block_on(unused)?;
+        staging.exchange(&part).map_err(failed)
+    });
+    fill::run(work, root).await
+}
+
 async fn perform(
     manager: &VolumeManager,
     Call { name, copy, operation }: Call,
@@ -189,12 +224,23 @@ async fn perform(
 ) -> Result<ByteStream, ServiceError> {
     let input =
         SyncIoBridge::new(StreamReader::new(holder::drain_on_drop(manager, unless_idle(input))));
+    if let Operation::Refill(part) = operation {
+        refill(manager, (name, copy), part, fill::from_archive(input)).await?;
+        return Ok(futures::stream::empty().boxed());
+    }
     let lock = manager.subtree_locks.wait_for_lock(copy).await;
     let (root, mut live) = (directories::open(manager, copy).await?, BTreeSet::new());
     let is_project = name.1.ends_with(ProjectVolume::SUFFIX);
     let is_delivery = matches!(operation, Operation::History | Operation::Deliver { .. });
     match operation.clone() {
         Operation::Export(path) => return Ok(manager.export_path(root, path)),
+        Operation::Read(path) => {
+            let content = blocking(move || read(root.as_fd(), &path)).await.map_err(|error| {
+                let complaint = Complaint::new("bad_file", "cannot read the live file");
+                ServiceError::invalid(complaint.because(error).hint("use `starling compose cp`"))
+            })?;
+            return Ok(futures::stream::iter([Ok(content.into())]).boxed());
+        }
         Operation::Install { project, part, .. } => {
             let layout = manager
                 .agent
@@ -243,6 +289,11 @@ async fn perform(
         _ => disk_error(manager, &error),
     })?;
     Ok(futures::stream::iter([Ok(reply.into())]).boxed())
+}
+
+fn read(root: BorrowedFd<'_>, path: &str) -> io::Result<Vec<u8>> {
+    let file = subtree::open(root, path)?.ok_or(rustix::io::Errno::NOENT)?;
+    runtime::input::read(file, storage::EDITED_BYTES_MAX)
 }
 
 /// Every method blocks.
@@ -314,8 +365,6 @@ impl Opened<'_> {
         live: &BTreeSet<String>,
         input: impl Read,
     ) -> io::Result<Vec<u8>> {
-        let aside =
-            |part: &str| format!("replaced/{:.16}", ContentHash::of(part.as_bytes()).to_string());
         match operation {
             Operation::Measure(path) => {
                 return Ok(serde_json::to_vec(&subtree::measure(self.root, &path)?)?);
@@ -349,12 +398,11 @@ impl Opened<'_> {
                 self.save(&history)?;
             }
             Operation::Remove(part) => {
-                // After a power cut, a service must not find a half of its data.
                 subtree::remove(self.root, &aside(&part))?;
-                Staging::new(self.root)?.install(&part, &aside(&part), live)?;
-                subtree::remove(self.root, &aside(&part))?;
+                Staging::new(self.root)?.exchange(&part)?;
             }
-            Operation::Check | Operation::Export(_) => {}
+            Operation::Check | Operation::Export(_) | Operation::Read(_) | Operation::Refill(_) => {
+            }
         }
         Ok(Vec::new())
     }

@@ -17,6 +17,8 @@ use crate::volumes::replication::COPIES_MAX;
 pub const FILES: &str = "files";
 pub const VOLUMES: &str = "volumes/";
 pub const PARTS_MAX: usize = 1000;
+/// For a live file that is read whole.
+pub const EDITED_BYTES_MAX: usize = 16 << 20;
 
 pub fn check_copies(copies: u64) -> Result<u8, Complaint> {
     u8::try_from(copies).ok().filter(|copies| (1..=COPIES_MAX).contains(copies)).ok_or_else(|| {
@@ -169,6 +171,12 @@ pub struct EditsQuery {
     /// Only report what would happen.
     #[serde(default)]
     pub check: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct FileQuery {
+    /// Relative to the volume.
+    pub path: String,
 }
 
 #[cfg(test)]

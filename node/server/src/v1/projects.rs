@@ -13,7 +13,7 @@ use starling_api::access::Role;
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpRequest,
 };
-use starling_api::file::storage::{EditsQuery, Reservation};
+use starling_api::file::storage::{EditsQuery, FileQuery, Reservation};
 use starling_api::query::AckQuery;
 use starling_api::types::impact::{Impact, ImpactQuery};
 use starling_api::volumes::VolumeReport;
@@ -21,6 +21,8 @@ use starling_api::volumes::VolumeReport;
 use super::route::Route;
 use super::{NDJSON, TAR, images, streamed, strict_body};
 use crate::body::Limit;
+
+const BYTES: &str = "application/octet-stream";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -36,6 +38,9 @@ pub(super) fn routes() -> Vec<Route> {
             .query::<EditsQuery>()
             .consumes(TAR)
             .returns::<Value>(),
+        Route::get("/v1/volumes/{name}/file", read_volume_file)
+            .query::<FileQuery>()
+            .produces(BYTES),
         Route::post("/v1/projects/{project}/up", project_up)
             .query::<AckQuery>()
             .body_with::<UpRequest>(Limit::FILE, |_| Role::Deployer)
@@ -106,6 +111,15 @@ async fn list_edits(
     Path(name): Path<String>,
 ) -> Result<Response, ServiceError> {
     Ok(streamed("application/json", service.list_edits(&principal, &name).await?))
+}
+
+async fn read_volume_file(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(FileQuery { path }): Query<FileQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(streamed(BYTES, service.read_volume_file(&principal, &name, path).await?))
 }
 
 async fn deliver_edits(

@@ -245,9 +245,7 @@ pub(crate) async fn run(
             let answer = client.delete_slowly(&path).await?;
             report(answer.bytes(), if force { "removed" } else { "--force would remove" }, out)?;
         }
-        VolumeCommand::Export { copy, id, output } => {
-            export(&copy, id, output, client, out).await?
-        }
+        VolumeCommand::Export { copy, id, output } => export(&copy, id, output, client).await?,
         VolumeCommand::Import { name, node, input, replace } => {
             let archive = ReaderStream::with_capacity(open(input).await?, 128 << 10);
             let route = with_flag(&path(&name, "/import", node.as_deref()), "replace", replace);
@@ -306,7 +304,6 @@ async fn export(
     id: Option<String>,
     output: Option<PathBuf>,
     client: &mut Client,
-    out: Output,
 ) -> Result<(), Failed> {
     if output.is_none() && io::stdout().is_terminal() {
         return Err(no_terminal("-o").into());
@@ -316,15 +313,6 @@ async fn export(
         route = with_flag(&route, "copy", segment(&id));
     }
     let mut archive = client.download(&route).await?;
-    let all =
-        client.get("/v1/volumes").await?.parse::<starling_core::view::Listing<VolumeView>>()?.items;
-    let is_meant = |volume: &VolumeView| {
-        volume.reference() == copy.name
-            || format!("{}/{}", volume.namespace, volume.name) == copy.name
-    };
-    if let Some(live) = all.into_iter().find(is_meant).and_then(|volume| volume.replaced_by) {
-        out.warn(&format!("warning: this copy is outdated; the live data is in the volume {live}"));
-    }
     let mut target = Target::open(output)?;
     while let Some(piece) = archive.next().await? {
         target.write(&piece)?;
@@ -390,9 +378,10 @@ async fn relocate(
 }
 
 fn table(list: &Listing<VolumeView>) -> Table {
-    let mut table = Table::new(["NAME", "NODE", "STATE", "SIZE", "USED BY"]);
+    let mut table = Table::new(["NAME", "NODE", "STATE", "SIZE", "PART OF", "USED BY"]);
     for volume in &list.items {
         let users = Vec::from_iter(volume.used_by.iter().map(String::as_str)).join(", ");
+        let outer = volume.replaced_by.clone().unwrap_or_default();
         if volume.copies.is_empty() {
             let state = if volume.cache {
                 "cache"
@@ -406,10 +395,19 @@ fn table(list: &Listing<VolumeView>) -> Table {
                 String::new(),
                 state.to_owned(),
                 String::new(),
+                outer.clone(),
                 users.clone(),
             ]);
         }
         for copy in &volume.copies {
+            let node =
+                format!("{}{}", copy.node, if copy.reachable { "" } else { " (unreachable)" });
+            let size = copy.bytes.map(show_bytes).unwrap_or_default();
+            if !outer.is_empty() && copy.state == CopyRole::Diverged {
+                let [state, outer, users] = ["outdated", "", ""].map(str::to_owned);
+                table.row([volume.reference(), node, state, size, outer, users]);
+                continue;
+            }
             let state = match (&copy.moving_to, copy.state) {
                 (_, CopyRole::Missing) => "missing".to_owned(),
                 (Some(to), _) => format!("moving to {to}"),
@@ -430,9 +428,6 @@ fn table(list: &Listing<VolumeView>) -> Table {
                         MirrorState::Diverged => "diverged".to_owned(),
                     }
                 });
-            let node =
-                format!("{}{}", copy.node, if copy.reachable { "" } else { " (unreachable)" });
-            let size = copy.bytes.map(show_bytes).unwrap_or_default();
             let size = match volume
                 .replication
                 .as_ref()
@@ -442,8 +437,8 @@ fn table(list: &Listing<VolumeView>) -> Table {
                 Some(total) => format!("{size} of {total}"),
                 None => size,
             };
-            table.row([volume.reference(), node, state, size, users.clone()]);
+            table.row([volume.reference(), node, state, size, outer.clone(), users.clone()]);
         }
     }
-    table.without_empty("SIZE").without_empty("USED BY")
+    table.without_empty("SIZE").without_empty("PART OF").without_empty("USED BY")
 }

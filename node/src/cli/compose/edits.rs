@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use clap::Args;
 use gossip_core::container::normalize_path;
-use runtime::volume::edits::{History, Report, Scan};
+use runtime::volume::edits::{Checkout, History, Report, Scan};
+use starling_agent::host::checkout;
 use starling_api::file::compose::Stack;
 use starling_api::file::storage::{Reservation, volume_name};
 use starling_api::text::few;
@@ -26,7 +27,10 @@ pub(super) struct EditArgs {
 }
 
 fn existing_path(text: &str) -> std::io::Result<PathBuf> {
-    Path::new(text).symlink_metadata()?;
+    Path::new(text).symlink_metadata().and_then(|_| absolute_path(text))
+}
+
+pub(super) fn absolute_path(text: &str) -> std::io::Result<PathBuf> {
     Ok(normalize_path(&std::path::absolute(text)?.to_string_lossy()).into())
 }
 
@@ -41,6 +45,16 @@ struct Delivery {
 
 fn list(paths: impl IntoIterator<Item = PathBuf>) -> String {
     few(paths.into_iter().map(|path| path.display().to_string()).collect()).join(", ")
+}
+
+pub(super) async fn send(
+    route: &str,
+    scan: Arc<Scan>,
+    is_check: bool,
+    client: &mut Client,
+) -> Result<Report, Failed> {
+    let route = format!("{route}?check={is_check}");
+    parse(&upload(&route, move |output| scan.write(is_check, output), client).await?)
 }
 
 impl Delivery {
@@ -58,15 +72,13 @@ impl Delivery {
     }
 
     async fn send(&self, is_check: bool, client: &mut Client) -> Result<Report, Failed> {
-        let (scan, route) = (Arc::clone(&self.scan), format!("{}?check={is_check}", self.route));
-        let report: Report =
-            parse(&upload(&route, move |output| scan.write(is_check, output), client).await?)?;
+        let report = send(&self.route, Arc::clone(&self.scan), is_check, client).await?;
         if report.conflicts.is_empty() {
             return Ok(report);
         }
         Err(Complaint::new("edit_conflict", "files of this checkout would replace or add to what a task may have written")
             .because(self.names(&report.conflicts))
-            .hint("to keep the live data, delete your file or fetch the live one with `starling compose cp`; to deliver yours, run `up --overwrite PATH`, and first remove a live directory that is to become a file, or the reverse")
+            .hint("to keep the live data, undo your change or fetch the live file with `starling compose cp`; to deliver yours, run `up --overwrite PATH`, and first remove a live directory that is to become a file, or the reverse")
             .into())
     }
 }
@@ -80,15 +92,11 @@ pub(super) async fn deliver(
     out: Output,
 ) -> Result<(), Failed> {
     let (mut volumes, mut all) = (BTreeMap::<_, Mounts>::new(), Vec::new());
-    for mount in stack
-        .jobs
-        .iter()
-        .flat_map(|job| &job.local)
-        .filter(|mount| mount.source.try_exists().unwrap_or(true))
-    {
+    for mount in stack.jobs.iter().flat_map(|job| &job.local) {
         let Some((volume, path)) = &mount.delivery else { continue };
         volumes.entry(volume).or_default().insert(path.clone(), mount.source.clone());
     }
+    volumes.retain(|_, mounts| mounts.values().any(|source| source.try_exists().unwrap_or(true)));
     let is_delivered = |path: &&PathBuf| {
         volumes
             .values()
@@ -119,10 +127,15 @@ pub(super) async fn deliver(
         };
         let is_home = deployment.is_in_home_directory(client).await?;
         let (own, forced) = (mounts.clone(), args.overwrite.clone());
-        let scan = tokio::task::spawn_blocking(move || Scan::new(&history, &own, &forced, is_home))
-            .await
-            .map_err(std::io::Error::other)
-            .flatten();
+        let id = deployment.origin.as_ref().and_then(|origin| checkout::id(&origin.checkout));
+        let scan = move || {
+            // Without Git's answer, a checkout deletes only the files that it has had itself.
+            let commit = |path: &PathBuf| Some((path.clone(), checkout::commit(path).ok()??));
+            let checkout =
+                Checkout { id, is_home, commits: own.values().filter_map(commit).collect() };
+            Scan::new(&history, &own, &forced, &checkout)
+        };
+        let scan = tokio::task::spawn_blocking(scan).await.map_err(std::io::Error::other).flatten();
         let scan = scan.map_err(|error| {
             let hint = match error.kind() {
                 std::io::ErrorKind::FileTooLarge => "remove outdated data from this checkout, or put large directories into the image or a named volume",
@@ -130,6 +143,12 @@ pub(super) async fn deliver(
             };
             Complaint::new("bad_file", "cannot read the project's files").because(error).hint(hint)
         })?;
+        if !scan.emptied.is_empty() {
+            return Err(Complaint::new("edit_conflict", "this checkout would delete all files that it has delivered to a directory")
+                .because(format!("{} is empty", list(scan.emptied)))
+                .hint("to delete the live files too, run `up --overwrite PATH`; to keep them, remove the empty directory")
+                .into());
+        }
         for (why, paths) in &scan.skipped {
             out.warn(&format!("warning: {} is not delivered: {why}", list(paths.clone())));
         }
@@ -145,13 +164,16 @@ pub(super) async fn deliver(
         delivery.send(true, client).await?;
     }
     for delivery in &all {
-        let Report { written, replaced, differing, kept, .. } =
+        let Report { written, replaced, differing, deleted, kept, .. } =
             delivery.send(false, client).await?;
         if written > 0 {
             out.note(&format!("changed files delivered: {written}"));
         }
         if !replaced.is_empty() {
             out.note(&format!("replaced: {}", delivery.names(&replaced)));
+        }
+        if !deleted.is_empty() {
+            out.note(&format!("deleted: {}", delivery.names(&deleted)));
         }
         if !differing.is_empty() {
             out.warn(&format!(
@@ -160,7 +182,7 @@ pub(super) async fn deliver(
             ));
         }
         if !kept.is_empty() {
-            out.warn(&format!("warning: the running project still has {}; deleting there takes `starling compose exec`", delivery.names(&kept)));
+            out.warn(&format!("warning: the running project still has {}, from a task or another checkout; `starling compose exec` deletes it", delivery.names(&kept)));
         }
     }
     Ok(())

@@ -1,13 +1,14 @@
 //! `compose ls`, `ps` and `port`.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
 use gossip_core::spec::{PROJECT_LABEL, reference};
 use serde_json::json;
-use starling_api::file::project::{ProjectList, ProjectTask};
+use starling_api::file::project::{ProjectJob, ProjectList, ProjectTask};
 use starling_api::file::storage;
-use starling_api::text::segment;
+use starling_api::text::{few, segment};
 use starling_api::types::Complaint;
 use starling_core::view::{Listing, TaskView};
 
@@ -101,13 +102,13 @@ pub(super) async fn ps(
         let (number, shipped) =
             known.map_or((view.slot.index, Vec::new()), |task| (task.number, task.shipped.clone()));
         (args.status.is_empty() || (known.is_some() && args.status.contains(&status)))
-            .then_some((&job.service, ProjectTask { view, number, shipped }))
+            .then_some((*job, ProjectTask { view, number, shipped }))
     };
-    let (services, items): (Vec<_>, Vec<_>) = items.into_iter().filter_map(row).unzip();
+    let (owners, items): (Vec<_>, Vec<_>) = items.into_iter().filter_map(row).unzip();
     match args.list.format(out) {
-        _ if args.only_names => {
-            BTreeSet::from_iter(services).into_iter().try_for_each(|name| out.line(name))
-        }
+        _ if args.only_names => BTreeSet::from_iter(owners.iter().map(|job| &job.service))
+            .into_iter()
+            .try_for_each(|name| out.line(name)),
         Format::Json => out.json(json!(Listing { items, as_of, view }).to_string().as_bytes()),
         Format::Quiet => items.iter().try_for_each(|task| out.line(&task.view.task)),
         Format::Human => {
@@ -120,27 +121,39 @@ pub(super) async fn ps(
             let mut table = Table::new([
                 "TASK",
                 "SERVICE",
+                "IMAGE",
                 "NODE",
                 "STATE",
                 "HEALTH",
+                "PORTS",
                 "SHIPPED COPIES",
                 "DETAIL",
             ]);
-            for (service, ProjectTask { view, shipped, .. }) in services.into_iter().zip(items) {
+            for (job, ProjectTask { view, shipped, .. }) in owners.into_iter().zip(items) {
+                let mut tasks = job.spec.groups.iter().flat_map(|group| &group.tasks);
+                let image = tasks.find_map(|task| task.run.container().and(task.run.image()));
+                let ports = published(job, &view).map(|(address, port, is_udp)| {
+                    format!("{address}->{port}/{}", if is_udp { "udp" } else { "tcp" })
+                });
+                let ports = few(ports.collect()).join(", ");
                 let health = view.health.map_or("", |health| health.state.as_str()).to_owned();
                 table.row([
                     view.task,
-                    service.clone(),
+                    job.service.clone(),
+                    image.map(|image| image.name.clone()).unwrap_or_default(),
                     view.node_name,
                     view.state.to_string(),
                     health,
+                    ports,
                     shipped.join(", "),
                     view.detail,
                 ]);
             }
             out.table(
                 &table
+                    .without_empty("IMAGE")
                     .without_empty("HEALTH")
+                    .without_empty("PORTS")
                     .without_empty("SHIPPED COPIES")
                     .without_empty("DETAIL"),
             )
@@ -160,15 +173,25 @@ pub(super) struct PortArgs {
     port: u16,
 }
 
-pub(super) fn port(args: &PortArgs, deployment: &Deployment, out: Output) -> Result<(), Failed> {
-    let (job, task) = deployment.replica(&args.service, args.index)?;
+/// The address of each published port of a task that has not ended, with its target and whether it is UDP.
+fn published<'a>(
+    job: &'a ProjectJob,
+    task: &'a TaskView,
+) -> impl Iterator<Item = (SocketAddr, u16, bool)> + 'a {
+    let at = |host: Option<IpAddr>, port| SocketAddr::new(host.unwrap_or([0; 4].into()), port);
     let own =
-        task.view.ports.iter().map(|port| ((port.container, port.udp), port.host_ip, port.host));
+        task.ports.iter().map(move |port| (at(port.host_ip, port.host), port.container, port.udp));
     let ingress =
         job.spec.groups.iter().filter_map(|group| group.networking()).flat_map(|own| &own.ingress);
-    let mut all = own.chain(ingress.map(|port| ((port.target, port.udp), None, port.published)));
-    let Some((_, address, port)) =
-        all.find(|(target, ..)| *target == (args.port, args.protocol == "udp") && !task.view.ended)
+    let all = own.chain(ingress.map(move |port| (at(None, port.published), port.target, port.udp)));
+    all.filter(|_| !task.ended)
+}
+
+pub(super) fn port(args: &PortArgs, deployment: &Deployment, out: Output) -> Result<(), Failed> {
+    let (job, task) = deployment.replica(&args.service, args.index)?;
+    let wanted = (args.port, args.protocol == "udp");
+    let Some((address, ..)) =
+        published(job, &task.view).find(|(_, port, is_udp)| (*port, *is_udp) == wanted)
     else {
         let complaint = Complaint::new(
             "no_such_port",
@@ -176,5 +199,5 @@ pub(super) fn port(args: &PortArgs, deployment: &Deployment, out: Output) -> Res
         );
         return Err(complaint.hint("add it to `ports`, and run `starling compose up -d`").into());
     };
-    out.line(&std::net::SocketAddr::new(address.unwrap_or([0; 4].into()), port).to_string())
+    out.line(&address.to_string())
 }

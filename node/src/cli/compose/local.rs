@@ -1,8 +1,9 @@
 //! Gets what a service needs from this machine into the cluster: its image, shipped files and the
 //! first content of seeded volumes.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,8 @@ use gossip_core::container::{Provided, SHIPPED_NAME, normalize_path};
 use gossip_core::object_ref::FileAccess;
 use gossip_core::spec::Program;
 use starling_agent::images::build::Store as _;
-use starling_api::file::compose::{LocalPath, LocalUse, StackJob};
+use starling_api::file::compose::{LocalMount, LocalPath, LocalUse, StackJob};
+use starling_api::file::project::Home;
 use starling_api::text::segment;
 use tokio_util::io::ReaderStream;
 
@@ -134,6 +136,32 @@ pub(super) async fn ship(job: &mut StackJob, client: &mut Client) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// The paths that the services write, and that get a copy in the project volume.
+pub(super) fn written_copies(jobs: &[StackJob]) -> BTreeSet<PathBuf> {
+    let mut all = BTreeSet::new();
+    for job in jobs {
+        let mounts = job.spec.groups.iter().flat_map(|group| group.mounts());
+        let written = BTreeSet::from_iter(mounts.filter(|it| it.is_kept()).map(|it| it.target()));
+        let is_written = |mount: &&LocalMount| {
+            matches!(mount.how, LocalUse::Replicated { .. }) && written.contains(&*mount.target)
+        };
+        all.extend(job.local.iter().filter(is_written).map(|mount| mount.source.clone()));
+    }
+    all
+}
+
+/// Moves the outdated data out of these paths of the home node.
+pub(super) fn set_aside(paths: &BTreeSet<PathBuf>, home: &Home, volume: &str, out: Output) {
+    for path in paths {
+        let parent =
+            path.canonicalize().and_then(|real| std::fs::File::open(real.with_file_name("")));
+        let Ok(parent) = parent else { continue };
+        starling_agent::set_aside(parent.as_fd(), path, home, volume)
+            .iter()
+            .for_each(|it| out.note(it));
+    }
 }
 
 async fn seed(route: &str, directory: PathBuf, client: &mut Client) -> Result<(), Failed> {

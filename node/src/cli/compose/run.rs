@@ -7,7 +7,7 @@ use gossip_core::constraint::Constraint;
 use gossip_core::container::MountSpec;
 use gossip_core::health::{HealthSpec, HealthTest};
 use gossip_core::id::NodeId;
-use gossip_core::spec::{JobKind, JobSpec, ONE_OFF_LABEL, Program, Streams};
+use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec, ONE_OFF_LABEL, Program, Streams};
 use starling_api::file::project::{ProjectView, inherited_volumes};
 use starling_api::file::storage::{volume_name, volume_part};
 use starling_api::job::ports::{Ports, ports};
@@ -120,6 +120,14 @@ pub(super) async fn run(
     .await
 }
 
+/// The labels of a job that runs beside this one of a service. It belongs to no container of Docker's.
+pub(super) fn one_off_labels(spec: &JobSpec) -> BTreeMap<String, String> {
+    let mut labels = spec.labels.clone();
+    labels.remove(CONTAINER_LABEL);
+    labels.insert(ONE_OFF_LABEL.to_owned(), "True".to_owned());
+    labels
+}
+
 /// One task of the service, without its ports, names, anonymous data, health check and restart policy.
 fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
     let inherited: Vec<_> = inherited_volumes(&spec).cloned().collect();
@@ -128,8 +136,7 @@ fn one_off(mut spec: JobSpec, args: &RunArgs) -> JobSpec {
         args.name.clone().unwrap_or_else(|| format!("{start}-run-{:08x}", rand::random::<u32>()));
     let plain =
         JobSpec::of_task(spec.name.clone(), JobKind::Batch, 1, spec.groups[0].tasks[0].clone());
-    let labels: BTreeMap<_, _> =
-        spec.labels.into_iter().chain([(ONE_OFF_LABEL.to_owned(), "True".to_owned())]).collect();
+    let labels = one_off_labels(&spec);
     let mut spec = JobSpec { groups: spec.groups, namespace: spec.namespace, labels, ..plain };
     spec.groups.iter_mut().for_each(|it| it.count = 1);
     // Its data fails over, but its command must not run again.

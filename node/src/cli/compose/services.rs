@@ -1,4 +1,4 @@
-//! `compose logs`, `exec` and `cp`.
+//! `compose logs` and `exec`.
 
 use std::io::IsTerminal as _;
 
@@ -13,8 +13,8 @@ use starling_api::types::LogItem;
 use super::deployment::Deployment;
 use crate::cli::errors::Failed;
 use crate::cli::output::{Format, Output};
+use crate::cli::task::exec;
 use crate::cli::task::follow::{self, Names, Printer, Style, Times, To};
-use crate::cli::task::{cp, exec};
 use crate::client::{Client, parse};
 
 #[derive(Args, Clone, Debug, Default)]
@@ -164,38 +164,6 @@ pub(super) async fn exec(
     .await
 }
 
-fn reference(task: &ProjectTask) -> String {
+pub(super) fn reference(task: &ProjectTask) -> String {
     format!("{}.{}", task.view.job, task.view.slot.index)
-}
-
-#[derive(Args, Clone, Debug)]
-pub(super) struct CopyArgs {
-    /// The replica [default: all to copy into, the first to copy from]
-    #[arg(long)]
-    index: Option<u32>,
-    #[command(flatten)]
-    paths: cp::CpArgs,
-}
-
-pub(super) async fn cp(
-    CopyArgs { index, mut paths }: CopyArgs,
-    deployment: &Deployment,
-    client: &mut Client,
-    out: Output,
-) -> Result<u8, Failed> {
-    let Some(service) = paths.task_mut().cloned() else { return cp::run(paths, client, out).await };
-    let mut tasks = vec![deployment.replica(&service, index)?.1];
-    if index.is_none() && paths.is_from_path() {
-        tasks = deployment
-            .jobs_of(&[service])?
-            .iter()
-            .flat_map(|job| &job.tasks)
-            .filter(|task| !task.view.ended || tasks[0].view.ended)
-            .collect();
-    }
-    for task in tasks {
-        paths.task_mut().into_iter().for_each(|name| *name = reference(task));
-        cp::run(paths.clone(), client, out).await?;
-    }
-    Ok(0)
 }

@@ -14,7 +14,7 @@ use starling_api::file::project::{
     UpRequest,
 };
 use starling_api::file::resources::{Prerequisites, Recreate};
-use starling_api::file::storage::{FILES, Original, volume_name};
+use starling_api::file::storage::{FILES, Move, Original, volume_name};
 use starling_api::types::Complaint;
 use starling_core::view::{JobState, JobView};
 
@@ -263,11 +263,9 @@ pub(super) async fn start(
         out,
     )
     .await?;
-    // The history of a seeded volume does not move with its data, and starts again with this checkout.
-    if moves
-        .iter()
-        .any(|step| step.part.starts_with(FILES) && matches!(step.original, Original::Volume(_)))
-    {
+    // The history of moved files starts again, and must know that this checkout has them.
+    let is_seed = |step: &Move| matches!(step.original, Original::Volume(_));
+    if moves.iter().any(|step| step.part.starts_with(FILES) && (step.is_inward || is_seed(step))) {
         deployment.refresh(client).await?;
         let mut stack = deployment.translate(Renew::Nothing, client).await?.stack;
         args.adjust(&mut stack)?;

@@ -92,6 +92,13 @@ impl CpArgs {
         matches!(self.from, End::Here(_))
     }
 
+    /// The path after the colon.
+    pub(crate) fn task_path(&self) -> Option<&str> {
+        [&self.from, &self.to].into_iter().find_map(|end| {
+            if let End::Task { path, .. } = end { Some(path.as_str()) } else { None }
+        })
+    }
+
     /// The name before the colon.
     pub(crate) fn task_mut(&mut self) -> Option<&mut String> {
         [&mut self.from, &mut self.to]

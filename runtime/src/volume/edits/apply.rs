@@ -7,17 +7,20 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Stat, Uid};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Edit, Edits, History, Version, hash, is_within, join, too_large};
+use super::{Action, Edit, Edits, History, Version, deletion, hash, is_within, join, too_large};
 use crate::volume::subtree::{self, Staging};
 use crate::volume::{ownership, tree};
 
 const LINK_BYTES_MAX: u64 = 4096;
+/// It has the files of the last deletion.
+const TRASH: &str = "deleted";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Report {
     pub written: usize,
     /// Those of them that had another content.
@@ -26,7 +29,8 @@ pub struct Report {
     pub conflicts: Vec<String>,
     /// It is not known which side has changed these.
     pub differing: Vec<String>,
-    /// The checkout no longer has these.
+    pub deleted: Vec<String>,
+    /// The checkout lacks these, but they stay.
     pub kept: Vec<String>,
 }
 
@@ -35,14 +39,14 @@ impl Report {
     pub const NAMES_MAX: usize = 50;
 }
 
-struct Live {
-    handle: OwnedFd,
+pub(super) struct Live {
+    pub(super) handle: OwnedFd,
     stat: Stat,
-    version: Version,
+    pub(super) version: Version,
 }
 
 impl Live {
-    fn of(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<Self>> {
+    pub(super) fn of(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<Self>> {
         let handle = match subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW) {
             Err(Errno::NOENT) => return Ok(None),
             handle => handle?,
@@ -56,13 +60,13 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(tree::names(directory.as_fd())?.iter().all(|name| name == Staging::NAME.as_bytes()))
 }
 
-fn exists(root: BorrowedFd<'_>, path: &str) -> bool {
+pub(super) fn exists(root: BorrowedFd<'_>, path: &str) -> bool {
     subtree::open_at(root, path, OFlags::PATH | OFlags::NOFOLLOW).is_ok()
 }
 
 /// Whether a task may have written this directory, or one of its entries.
 fn has_data(root: BorrowedFd<'_>, history: &History, directory: &str) -> io::Result<bool> {
-    if history.files.get(directory).is_some_and(|old| old.may_be_data) {
+    if history.current(directory).is_some_and(|old| old.may_be_data) {
         return Ok(true);
     }
     for name in tree::names(subtree::open_at(root, directory, OFlags::PATH)?.as_fd())? {
@@ -71,7 +75,7 @@ fn has_data(root: BorrowedFd<'_>, history: &History, directory: &str) -> io::Res
             return Ok(true);
         };
         let stat = rustix::fs::fstat(&handle)?;
-        let is_data = match history.files.get(&path) {
+        let is_data = match history.current(&path) {
             _ if path == Staging::NAME => false,
             // A nested mount leaves an empty directory.
             None => !(subtree::kind(&handle)?.is_dir() && is_empty(&handle)?),
@@ -103,6 +107,7 @@ fn extended_directory<'a>(
 }
 
 /// Reads the output of [`Scan::write`](super::Scan::write), whose paths must start with `prefix`.
+/// Without a prefix, tasks see the whole volume, so it cannot keep deleted files.
 /// `reserve` gets the size of its list before that is decoded.
 pub fn apply(
     root: BorrowedFd<'_>,
@@ -125,7 +130,8 @@ pub fn apply(
             return Err(too_large("the volume would have received"));
         }
     }
-    if is_check || edits.files.values().all(|edit| edit.action == Action::Record) {
+    let only_records = edits.files.values().all(|edit| edit.action == Action::Record);
+    if is_check || (only_records && edits.removed.is_empty()) {
         let report = compare(root, history, &edits)?;
         if !is_check {
             record(history, edits);
@@ -142,28 +148,34 @@ pub fn apply(
         stage(&staged, &name, edit, next()?).map_err(|error| at(path, error))?;
     }
     rustix::fs::syncfs(&staged)?;
-    let report = compare(root, history, &edits)?;
+    let mut report = compare(root, history, &edits)?;
     if report.conflicts.is_empty() {
         for (name, path, edit) in numbered().filter(|(.., edit)| edit.action != Action::Record) {
-            let has_new_mode =
-                history.files.get(path).is_some_and(|old| old.version.mode != edit.version.mode);
+            let has_new_mode = !matches!(edit.action, Action::Rewrite(_))
+                && history.current(path).is_some_and(|old| old.version.mode != edit.version.mode);
             let target =
                 Target { root, path, has_new_mode, is_mounted: edits.mounts.contains(path) };
             target.write(edit, (&staged, &name)).map_err(|error| at(path, error))?;
         }
+        let trash = join(if prefix.is_empty() { Staging::NAME } else { "" }, TRASH);
+        deletion::delete(root, history, &edits, &trash, &mut report)?;
         rustix::fs::syncfs(&staged)?;
         record(history, edits);
     }
     Ok(report)
 }
 
-fn record(history: &mut History, Edits { at, mounts, files, .. }: Edits) {
+fn record(history: &mut History, Edits { at, mounts, mut files, held, checkout, .. }: Edits) {
+    files.retain(|_, edit| !matches!(edit.action, Action::Rewrite(_)));
+    for (path, committed) in held {
+        history.files.entry(path).and_modify(|old| old.add_holder(checkout, committed));
+    }
     history.unknown.retain(|top| {
         !mounts.iter().any(|mount| {
             files.contains_key(mount) && (is_within(top, mount) || is_within(mount, top))
         })
     });
-    files.into_iter().for_each(|(path, edit)| history.record(path, edit, at));
+    files.into_iter().for_each(|(path, edit)| history.record(path, edit, checkout, at));
 }
 
 fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result<Report> {
@@ -178,7 +190,7 @@ fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result
             live => (live?, false),
         };
         let mut content = live.as_ref().map(|live| live.version.content());
-        let delivered = history.files.get(path);
+        let delivered = history.current(path);
         let old = delivered.map(|old| old.version.content());
         if let Some(live) =
             live.filter(|live| live.version.kind().is_dir() != edit.version.kind().is_dir())
@@ -201,6 +213,9 @@ fn compare(root: BorrowedFd<'_>, history: &History, edits: &Edits) -> io::Result
             _ if content == Some(edit.version.content()) && !is_blocked => {}
             Action::Record if old == Some(edit.version.content()) => {}
             Action::Record => report.differing.push(path.clone()),
+            Action::Rewrite(read) if content != Some((FileType::RegularFile, read)) => {
+                report.conflicts.push(path.clone())
+            }
             _ if is_blocked || (edit.action == Action::Write && touches_data()?) => {
                 report.conflicts.push(path.clone())
             }

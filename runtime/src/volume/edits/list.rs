@@ -23,9 +23,16 @@ pub(super) struct Edits {
     pub(super) mounts: BTreeSet<String>,
     #[serde(deserialize_with = "files")]
     pub(super) files: BTreeMap<String, Edit>,
-    /// Some of the paths that the checkout no longer has.
+    /// Some of the paths that the checkout lacks, and may not delete.
     #[serde(deserialize_with = "paths")]
     pub(super) deleted: BTreeSet<String>,
+    /// The paths that the checkout has deleted.
+    #[serde(default, deserialize_with = "paths")]
+    pub(super) removed: BTreeSet<String>,
+    /// The unchanged files whose records get this checkout as a holder, each with the time of its commit.
+    #[serde(default, deserialize_with = "files")]
+    pub(super) held: BTreeMap<String, Option<i64>>,
+    pub(super) checkout: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -33,6 +40,8 @@ pub(super) struct Edit {
     pub(super) version: Version,
     pub(super) owner: (u32, u32),
     pub(super) action: Action,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) committed: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +50,8 @@ pub(super) enum Action {
     Write,
     /// Even if a task has changed it.
     Overwrite,
+    /// Only if the live file has this hash. The history treats it as a task's write.
+    Rewrite(u64),
 }
 
 impl Edit {
@@ -62,7 +73,8 @@ impl Edits {
         let is_plain = |path: &str| {
             path.is_empty() || path.split('/').all(|name| !["", ".", ".."].contains(&name))
         };
-        match edits.files.keys().find(|path| !path.starts_with(prefix) || !is_plain(path)) {
+        let mut changed = edits.files.keys().chain(&edits.removed);
+        match changed.find(|path| !path.starts_with(prefix) || !is_plain(path)) {
             Some(path) => Err(io::Error::other(format!("{path:.200} is no path of a checkout"))),
             None => Ok(edits),
         }
@@ -78,8 +90,10 @@ fn paths<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeSet<String>, D::Err
     input.deserialize_seq(Bounded::<BTreeSet<String>>(PhantomData))
 }
 
-fn files<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, Edit>, D::Error> {
-    input.deserialize_map(Bounded::<BTreeMap<String, Edit>>(PhantomData))
+fn files<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<BTreeMap<String, T>, D::Error> {
+    input.deserialize_map(Bounded::<BTreeMap<String, T>>(PhantomData))
 }
 
 /// Decodes a collection of at most [`FILES_MAX`] items.
@@ -108,14 +122,14 @@ impl<'de> Visitor<'de> for Bounded<BTreeSet<String>> {
     }
 }
 
-impl<'de> Visitor<'de> for Bounded<BTreeMap<String, Edit>> {
-    type Value = BTreeMap<String, Edit>;
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<BTreeMap<String, T>> {
+    type Value = BTreeMap<String, T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("edits by path")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        collect(|| entries.next_entry::<String, Edit>())
+        collect(|| entries.next_entry::<String, T>())
     }
 }

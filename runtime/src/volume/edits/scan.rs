@@ -8,8 +8,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Mode, OFlags};
 
-use super::{Action, Edit, Edits, FILES_MAX, History, Version, join, now_ms, too_large};
+use super::checkout::{Checkout, Mounted};
+use super::{
+    Action, Edit, Edits, FILES_MAX, History, Version, hash, is_within, join, now_ms, too_large,
+};
 use crate::volume::archive::{Exact, empty_header};
+use crate::volume::outdated;
 use crate::volume::subtree::{ENTRY_BYTES, split};
 
 const DELETED_MAX: usize = 100;
@@ -22,24 +26,46 @@ pub struct Scan {
     is_home: bool,
     /// What is not delivered, by reason.
     pub skipped: BTreeMap<&'static str, Vec<PathBuf>>,
+    /// The mounted directories from which it would delete everything. That needs an overwrite, because a
+    /// disk may be absent, or the user may have freed space.
+    pub emptied: Vec<PathBuf>,
 }
 
 impl Scan {
     /// `mounts` has the checkout's path for each path of the volume. Files at or below those to
-    /// `overwrite` are sent in any case. `is_home` is set for the checkout that the volume was filled from.
+    /// `overwrite` are sent in any case.
     pub fn new(
         history: &History,
         mounts: &BTreeMap<String, PathBuf>,
         overwrite: &[PathBuf],
-        is_home: bool,
+        checkout: &Checkout,
     ) -> io::Result<Self> {
-        let edits =
-            Edits { at: now_ms(), mounts: mounts.keys().cloned().collect(), ..Edits::default() };
-        let mut scan = Self { edits, is_home, ..Self::default() };
+        let edits = Edits {
+            at: now_ms(),
+            mounts: mounts.keys().cloned().collect(),
+            checkout: checkout.id,
+            ..Edits::default()
+        };
+        let mut scan = Self { edits, is_home: checkout.is_home, ..Self::default() };
         for (top, source) in mounts {
-            scan.mount(history, (top, source), overwrite)?;
+            scan.mount(history, checkout.mounted(source), (top, source), overwrite)?;
         }
         Ok(scan)
+    }
+
+    /// Replaces a live file by a draft, unless it has changed since it was `read`. `is_mounted` is set if a
+    /// container mounts the file itself.
+    pub fn of_draft(path: &str, read: &[u8], draft: &Path, is_mounted: bool) -> io::Result<Self> {
+        let handle = File::open(draft)?.into();
+        let version = Version::read(&handle, &rustix::fs::fstat(&handle)?)?;
+        let edit =
+            Edit { version, owner: (0, 0), action: Action::Rewrite(hash(read)?), committed: None };
+        let edits = Edits {
+            mounts: is_mounted.then(|| path.to_owned()).into_iter().collect(),
+            files: [(path.to_owned(), edit)].into(),
+            ..Edits::default()
+        };
+        Ok(Self { edits, sources: [(path.to_owned(), draft.to_owned())].into(), ..Self::default() })
     }
 
     fn skip(&mut self, why: &'static str, source: &Path) {
@@ -49,26 +75,30 @@ impl Scan {
     fn mount(
         &mut self,
         history: &History,
+        own: Mounted<'_>,
         (top, mounted): (&str, &Path),
         overwrite: &[PathBuf],
     ) -> io::Result<()> {
         let is_first = history.received_at(top).is_none() && !history.is_unknown(top);
         let (mut left, mut seen, mut listed) =
             (vec![(top.to_owned(), mounted.to_owned())], BTreeSet::new(), BTreeSet::new());
+        let mut is_emptied = false;
         while let Some((path, source)) = left.pop() {
             seen.extend(history.files.get_key_value(&path).map(|(known, _)| known));
             if path != top && self.edits.mounts.contains(&path) {
                 continue;
             }
             let is_forced = overwrite.iter().any(|forced| source.starts_with(forced));
-            let children = self.entry(history, (&path, &source), is_forced);
+            let children = self.entry(history, own, (&path, &source), is_forced);
             if self.edits.files.len() > FILES_MAX {
                 return Err(too_large(&format!("with {}, the edits are", mounted.display())));
             }
             match children {
-                Ok(names) => {
+                Ok(None) => {}
+                Ok(Some(names)) => {
                     left.extend(names.iter().map(|name| (join(&path, name), source.join(name))));
-                    listed.extend((!names.is_empty()).then_some(path));
+                    is_emptied |= path == top && names.is_empty() && !is_forced;
+                    listed.insert(path);
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 // A service must not start on a part of its data.
@@ -80,11 +110,30 @@ impl Scan {
                 Err(_) => self.skip("it cannot be read", &source),
             }
         }
-        let deleted = history
-            .files
-            .keys()
-            .filter(|path| !seen.contains(*path) && listed.contains(split(path).0));
-        self.edits.deleted.extend(deleted.take(DELETED_MAX).cloned());
+        let has_note = mounted.join(outdated::NOTE).exists();
+        // A directory comes before its entries.
+        let mut absent = BTreeSet::new();
+        for (path, old) in history.files.iter().filter(|(path, _)| !seen.contains(*path)) {
+            let is_outermost = listed.contains(split(path).0);
+            let has_mount = || self.edits.mounts.iter().any(|mount| is_within(mount, path));
+            if old.is_deleted || !(is_outermost || absent.contains(split(path).0)) || has_mount() {
+                continue;
+            }
+            absent.insert(path.as_str());
+            let source = mounted.join(Path::new(path).strip_prefix(top).unwrap_or(path.as_ref()));
+            if own.has_deleted(old, &source) {
+                if is_emptied {
+                    self.emptied.push(mounted.to_owned());
+                    break;
+                }
+                self.edits.removed.insert(path.clone());
+            } else if is_outermost
+                && !(is_emptied || has_note && old.may_be_data)
+                && self.edits.deleted.len() < DELETED_MAX
+            {
+                self.edits.deleted.insert(path.clone());
+            }
+        }
         Ok(())
     }
 
@@ -92,9 +141,10 @@ impl Scan {
     fn entry(
         &mut self,
         history: &History,
+        own: Mounted<'_>,
         (path, source): (&str, &Path),
         is_forced: bool,
-    ) -> io::Result<Vec<String>> {
+    ) -> io::Result<Option<Vec<String>>> {
         // A mount follows a link, as it does on the host.
         let links =
             if self.edits.mounts.contains(path) { OFlags::empty() } else { OFlags::NOFOLLOW };
@@ -118,6 +168,11 @@ impl Scan {
             }
             _ if is_forced => Some(Action::Overwrite),
             None if history.is_unknown(path) => Some(Action::Record),
+            Some(old) if old.is_deleted && changed_at(source) < old.at && !own.holds(old) => {
+                self.skip("another checkout has deleted it; --overwrite delivers it", source);
+                None
+            }
+            Some(old) if old.is_deleted => Some(Action::Write),
             // A new clone may have the seed of a file that a task has rewritten since.
             Some(old) if old.may_be_data && !old.is_compared && !self.is_home => {
                 Some(Action::Record)
@@ -135,6 +190,9 @@ impl Scan {
                 if old.version.content() == version.content()
                     && is_executable(old.version) == is_executable(version) =>
             {
+                if own.is_unrecorded(old, source) {
+                    self.edits.held.insert(path.to_owned(), own.committed(source));
+                }
                 None
             }
             Some(old)
@@ -151,28 +209,31 @@ impl Scan {
             _ => Some(Action::Write),
         };
         if let Some(action) = action {
-            self.edits.files.insert(
-                path.to_owned(),
-                Edit { version, owner: (stat.st_uid, stat.st_gid), action },
-            );
+            let (owner, committed) = ((stat.st_uid, stat.st_gid), own.committed(source));
+            self.edits.files.insert(path.to_owned(), Edit { version, owner, action, committed });
             self.sources.insert(path.to_owned(), source.to_owned());
         }
         self.names(source, version.kind())
     }
 
-    fn names(&mut self, source: &Path, kind: FileType) -> io::Result<Vec<String>> {
+    fn names(&mut self, source: &Path, kind: FileType) -> io::Result<Option<Vec<String>>> {
+        if !kind.is_dir() {
+            return Ok(None);
+        }
         let mut names = Vec::new();
-        for entry in kind.is_dir().then(|| source.read_dir()).transpose()?.into_iter().flatten() {
+        for entry in source.read_dir()? {
             match entry?.file_name().into_string() {
+                Ok(name) if outdated::is_own(&name) => {}
                 Ok(name) => names.push(name),
                 Err(name) => self.skip("its name is not UTF-8", &source.join(name)),
             }
         }
-        Ok(names)
+        Ok(Some(names))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.edits.files.is_empty() && self.edits.deleted.is_empty()
+        let Edits { files, deleted, removed, held, .. } = &self.edits;
+        files.is_empty() && deleted.is_empty() && removed.is_empty() && held.is_empty()
     }
 
     /// The space that it needs in the volume.

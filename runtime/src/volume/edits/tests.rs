@@ -1,5 +1,7 @@
 //! Deliveries between two temporary directories.
 
+mod deletions;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
@@ -9,11 +11,13 @@ use super::*;
 struct Setup {
     directory: tempfile::TempDir,
     history: History,
+    commits: BTreeMap<PathBuf, Commit>,
 }
 
 impl Setup {
     fn new() -> io::Result<Self> {
-        let setup = Self { directory: tempfile::tempdir()?, history: History::default() };
+        let (history, commits) = Default::default();
+        let setup = Self { directory: tempfile::tempdir()?, history, commits };
         ["volume", "checkout", "other"]
             .iter()
             .try_for_each(|name| fs::create_dir(setup.path(name)))?;
@@ -33,15 +37,19 @@ impl Setup {
         fs::read_to_string(self.path(name)).ok()
     }
 
+    fn scan(&self, source: &str, overwrite: &[PathBuf]) -> io::Result<Scan> {
+        let checkout = Checkout {
+            id: Some(hash(source.as_bytes())? as u32),
+            is_home: source == "checkout",
+            commits: self.commits.clone(),
+        };
+        let mounts = [("files".to_owned(), self.path(source))].into();
+        Scan::new(&self.history, &mounts, overwrite, &checkout)
+    }
+
     fn archive(&self, source: &str, overwrite: &[PathBuf]) -> io::Result<Vec<u8>> {
         let mut archive = Vec::new();
-        Scan::new(
-            &self.history,
-            &[("files".to_owned(), self.path(source))].into(),
-            overwrite,
-            source == "checkout",
-        )?
-        .write(false, &mut archive)?;
+        self.scan(source, overwrite)?.write(false, &mut archive)?;
         Ok(archive)
     }
 
@@ -74,6 +82,8 @@ impl Setup {
 fn random_edits_arrive_and_no_write_of_a_task_is_lost() -> io::Result<()> {
     for seed in 0..4 {
         let (mut setup, mut delivered) = (Setup::new()?, [None, None, None]);
+        setup.write("checkout/never-empty", "")?;
+        setup.deliver("checkout")?;
         for step in 0..60 {
             let roll = hash(format!("{seed} {step}").as_bytes())?;
             let name = format!(
@@ -107,6 +117,11 @@ fn random_edits_arrive_and_no_write_of_a_task_is_lost() -> io::Result<()> {
                             conflicts.iter().map(|at| setup.path(&format!("checkout/{at}"))),
                         );
                         setup.apply(&setup.archive("checkout", &forced)?)?;
+                    }
+                    for at in (0..3).filter(|at| own[*at].is_none()) {
+                        if live[at].is_none() || live[at] == delivered[at] {
+                            (live[at], delivered[at]) = (None, None);
+                        }
                     }
                     edited.into_iter().for_each(|at| {
                         (live[at], delivered[at]) = (own[at].clone(), own[at].clone())
@@ -291,6 +306,29 @@ fn an_edit_is_found_among_files_that_the_history_does_not_list() -> io::Result<(
     setup.write("checkout/conf/a", "newer")?;
     assert_eq!(setup.deliver("checkout")?.written, 1);
     assert_eq!(setup.read("volume/files/data/table").as_deref(), Some("live"));
+    Ok(())
+}
+
+#[test]
+fn a_draft_replaces_only_the_version_that_was_read() -> io::Result<()> {
+    let mut setup = Setup::new()?;
+    setup.write("checkout/a", "seed")?;
+    setup.deliver("checkout")?;
+    setup.write("other/draft", "edited")?;
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o440);
+    setup.write("volume/files/a", "live")?;
+    fs::set_permissions(setup.path("volume/files/a"), mode)?;
+    for (read, result) in [("seed", "live"), ("live", "edited")] {
+        let mut archive = Vec::new();
+        Scan::of_draft("files/a", read.as_bytes(), &setup.path("other/draft"), false)?
+            .write(false, &mut archive)?;
+        assert_eq!(setup.apply(&archive)?.conflicts.is_empty(), result == "edited");
+        assert_eq!(setup.read("volume/files/a").as_deref(), Some(result));
+    }
+    assert_eq!(setup.path("volume/files/a").metadata()?.mode() & 0o777, 0o440);
+    assert_eq!(setup.deliver("checkout")?.written, 0);
+    setup.write("checkout/a", "new")?;
+    assert_eq!(setup.deliver("checkout")?.conflicts, ["files/a"]);
     Ok(())
 }
 

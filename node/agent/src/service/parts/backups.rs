@@ -119,7 +119,9 @@ impl Service {
             let target = part.map_or(name.clone(), |part| {
                 gossip_core::container::normalize_path(&format!("{name}/{part}"))
             });
-            self.parts.projects.check_not_moved(principal, &target).await?;
+            if volume.new_name.is_some() || name.starts_with('/') {
+                self.parts.projects.check_not_moved(principal, &target).await?;
+            }
         }
         self.parts.backups.restore(principal, request).await
     }

@@ -99,6 +99,17 @@ impl Service {
         self.parts.volumes.tree(principal, volume).await?.run(Operation::History).await
     }
 
+    pub async fn read_volume_file(
+        &self,
+        principal: &Principal,
+        volume: &str,
+        path: String,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize(Role::Deployer, "read_volume_file")?;
+        self.parts.projects.check_not_moved(principal, volume).await?;
+        self.parts.volumes.tree(principal, volume).await?.run(Operation::Read(path)).await
+    }
+
     /// Returns a report, as JSON.
     pub async fn deliver_edits(
         &self,

@@ -20,7 +20,8 @@ impl Service {
         query: VolumesQuery,
     ) -> Result<Listing<VolumeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_volumes")?;
-        self.parts.volumes.list_volumes(principal, query).await
+        let mut listing = self.parts.volumes.list_volumes(principal, query).await?;
+        self.parts.volumes.add_parts(&mut listing.items).await.map(|()| listing)
     }
 
     pub async fn inspect_volume(
@@ -29,7 +30,10 @@ impl Service {
         name: &str,
     ) -> Result<VolumeView, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_volume")?;
-        self.parts.volumes.inspect_volume(principal, name).await
+        match self.parts.volumes.part(principal, name).await? {
+            Some(part) => part.inspect().await,
+            None => self.parts.volumes.inspect_volume(principal, name).await,
+        }
     }
 
     pub async fn create_volume(
@@ -38,6 +42,7 @@ impl Service {
         request: CreateVolume,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "create_volume")?;
+        self.parts.projects.check_not_moved(principal, &request.name).await?;
         self.parts.volumes.create_volume(principal, request).await
     }
 
@@ -48,7 +53,10 @@ impl Service {
         query: RemoveVolumeQuery,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "remove_volume")?;
-        self.parts.volumes.remove_volume(principal, name, query).await
+        match self.parts.volumes.part(principal, name).await? {
+            Some(part) => part.remove(query).await,
+            None => self.parts.volumes.remove_volume(principal, name, query).await,
+        }
     }
 
     pub async fn prune_volumes(
@@ -67,6 +75,7 @@ impl Service {
         request: MoveVolume,
     ) -> Result<VolumeView, ServiceError> {
         principal.authorize(Role::Deployer, "move_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.move_volume(principal, name, request).await
     }
 
@@ -77,6 +86,7 @@ impl Service {
         request: ReplicationRequest,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "update_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.update_volume(principal, name, request).await
     }
 
@@ -87,6 +97,7 @@ impl Service {
         query: PromoteQuery,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "promote_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.promote_volume(principal, name, query).await
     }
 
@@ -96,6 +107,7 @@ impl Service {
         name: &str,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "verify_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.verify_volume(principal, name).await
     }
 
@@ -106,6 +118,7 @@ impl Service {
         query: CopyQuery,
     ) -> Result<VolumeReport, ServiceError> {
         principal.authorize(Role::Deployer, "abandon_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.abandon_volume(principal, name, query).await
     }
 
@@ -116,7 +129,10 @@ impl Service {
         query: ExportVolumeQuery,
     ) -> Result<ByteStream, ServiceError> {
         principal.authorize(Role::Deployer, "export_volume")?;
-        self.parts.volumes.export_volume(principal, name, query).await
+        match self.parts.volumes.part(principal, name).await? {
+            Some(part) => part.export(query).await,
+            None => self.parts.volumes.export_volume(principal, name, query).await,
+        }
     }
 
     pub async fn import_volume(
@@ -126,7 +142,9 @@ impl Service {
         query: ImportVolumeQuery,
         archive: ByteStream,
     ) -> Result<VolumeReport, ServiceError> {
-        self.parts.projects.check_not_moved(principal, name).await?;
-        self.parts.volumes.import_volume(principal, name, query, archive).await
+        match self.parts.volumes.part(principal, name).await? {
+            Some(part) => part.import(query, archive).await,
+            None => self.parts.volumes.import_volume(principal, name, query, archive).await,
+        }
     }
 }
