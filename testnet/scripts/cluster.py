@@ -60,10 +60,11 @@ class Cluster:
         return path
 
     def volumes(self, host: Host | None = None) -> dict[str, dict[str, Any]]:
-        """Return a host's list of volumes by the names that commands take."""
-        items = (host or self.powered[0]).listed("volumes")
+        """Return a host's volumes by the names that commands take, except parts of a project's."""
         return {
-            f"{item['namespace']}/{item['name']}".removeprefix("default/"): item for item in items
+            f"{item['namespace']}/{item['name']}".removeprefix("default/"): item
+            for item in (host or self.powered[0]).listed("volumes")
+            if "replaced_by" not in item
         }
 
     @contextmanager

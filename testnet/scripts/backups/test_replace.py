@@ -101,6 +101,32 @@ def test_one_file_is_put_back(cluster, repository):
     expect_error(n1, "bad_backup", "restore", repository.url)
 
 
+def test_named_volume_of_a_project_with_copies_is_restored_by_name(cluster, repository):
+    host, project = cluster.first, home_project(cluster, "shop")
+    db = service(volumes=["db:/db", "other:/other"])
+    project.define({"db": db}, volumes={"db": None, "other": None})
+    project.up()
+    project.sh("db", "echo plain >/db/rows")
+    before = back_up(host)["id"]
+    project.up("--copies=2")
+    project.sh("db", "echo saved | tee /db/rows /other/rows")
+    back_up(host)
+    project.sh("db", "echo bad | tee /db/rows /db/added /other/rows")
+
+    assert (restore_copy(cluster, "shop_db") / "rows").read_text() == "saved\n"
+    restore = ["backup", "restore", "--volume=shop_db"]
+    host.cli(*restore, "--path=rows")
+    assert project.sh("db", "cat /db/rows /db/added").split() == ["saved", "bad"]
+    expect_error(host, "in_use", *restore, "--replace")
+    for backup, word in (([], "saved"), ([before], "plain")):
+        project.compose("stop")
+        expect_error(host, "name_taken", *restore, *backup)
+        host.cli(*restore, *backup, "--replace")
+        project.compose("start")
+        assert project.sh("db", "cat /db/* /other/*").split() == [word, "bad"]
+    project.compose("down", "-v")
+
+
 @pytest.mark.fresh_cluster
 def test_dead_node_is_replaced_although_the_command_is_interrupted(cluster):
     new, old = cluster.hosts

@@ -174,6 +174,7 @@ ROUTES = {
     "POST /v1/volumes/{name}/import": Route(DEPLOYERS, b"no archive"),
     "GET /v1/volumes/{name}/edits": Route(DEPLOYERS),
     "POST /v1/volumes/{name}/edits": Route(DEPLOYERS, b"no archive"),
+    "GET /v1/volumes/{name}/file": Route(DEPLOYERS, query="?path=rows"),
     "POST /v1/volumes/{name}/move": Route(DEPLOYERS, {"node": "n1"}),
     "POST /v1/volumes/{name}/update": Route(DEPLOYERS, {}),
     "POST /v1/volumes/{name}/promote": Route(DEPLOYERS),

@@ -73,7 +73,7 @@ def contents(project: Project, service: str, files: Iterable[str]) -> dict[str, 
 
 
 def install() -> None:
-    apt_install("busybox-static", "curl", "tzdata", *DOCKER_PACKAGES)
+    apt_install("busybox-static", "curl", "git", "tzdata", *DOCKER_PACKAGES)
     install_tools()
     archives()
 

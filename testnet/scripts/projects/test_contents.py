@@ -1,7 +1,7 @@
 """What the project's volume keeps, what each service sees of it, and how it grows."""
 
-from ..common import wait_until
-from ..compose.steps import eventually, home_project, service
+from ..common import run, wait_until
+from ..compose.steps import eventually, home_project, names_of, service
 from .steps import TIMEOUT, append, contents, project_volume, running
 
 GIB = 1 << 30
@@ -27,6 +27,44 @@ def test_down_deletes_only_what_docker_would(cluster):
     project.up()
     assert contents(project, "db", files) == dict.fromkeys(files, "") | {"/relative/rows": "kept"}
     assert project_volume(cluster, project).view()["replication"]["copies"] == 2
+
+
+def test_named_volumes_keep_their_names(cluster):
+    project, files = home_project(cluster, "names"), ["/old/rows", "/new/rows"]
+    volumes = {"old": None, "new": None}
+    project.define({"db": service(volumes=["old:/old", "new:/new"])}, volumes=volumes)
+    project.up()
+    append(project, "db", files, "plain")
+    project.up("--copies=2")
+    append(project, "db", files, "live")
+    cluster.first.cli("volume", "export", "names_old", "-o", project.directory / "old.tar")
+    assert run("tar", "-xOf", project.files / "old.tar", "./rows").stdout.split() == [
+        "plain",
+        "live",
+    ]
+
+    append(project, "db", files, "later")
+    put_back = ["volume", "import", "names_new", "-i", "old.tar"]
+    assert project.error(*put_back, "--replace")["code"] == "in_use"
+    project.compose("stop")
+    assert project.error(*put_back)["code"] == "name_taken"
+    project.cli(*put_back, "--replace")
+    project.compose("start")
+    assert list(contents(project, "db", files).values()) == ["plain live later", "plain live"]
+
+    # The user who wants to free the outdated copy must not lose the live data.
+    assert project.error("volume", "rm", "names_old")["code"] == "in_use"
+    project.define({"db": service(volumes=["new:/new"])}, volumes={"new": None})
+    project.up()
+    assert project.error("volume", "rm", "names_old")["code"] == "ambiguous"
+    for name in ("names_old", "names_new"):
+        project.cli("volume", "rm", name, "--node", cluster.first.name)
+    project.cli("volume", "rm", "names_old")
+    eventually("volumes", lambda: names_of(cluster, "volume"), ["names.starling", "names_new"])
+
+    project.define({"db": service(volumes=["old:/old", "new:/new"])}, volumes=volumes)
+    project.up()
+    assert list(contents(project, "db", files).values()) == ["", "plain live"]
 
 
 def test_a_service_sees_only_its_own_mounts(cluster):

@@ -59,8 +59,9 @@ def test_there_and_back_through_power_cuts(cluster):
     wait_until("db", lambda: any(running(host, project) for host in cluster.hosts), TIMEOUT)
     expect_data("plain")
     append(project, "db", FILES, "replicated")
-    assert in_checkout("data/rows") == in_checkout("state.txt") == ["plain"]
-    assert "convert_named" in cluster.volumes()
+    assert sorted(os.listdir(project.files)) == [".starling.old", "compose.yaml"]
+    assert in_checkout(".starling.old/data/rows") == ["plain"]
+    assert in_checkout(".starling.old/state.txt") == ["plain"]
     volume.wait_healthy()
 
     # The user repeats this one.
@@ -69,7 +70,7 @@ def test_there_and_back_through_power_cuts(cluster):
     expect_data("plain replicated")
     append(project, "db", FILES, "back")
     assert in_checkout("data/rows") == in_checkout("state.txt") == ["plain", "replicated", "back"]
-    assert in_checkout("data.old/rows") == ["plain"]
+    assert in_checkout(".starling.old/data/rows") == ["plain"]
     assert any(name.startswith("convert_named.old-") for name in cluster.volumes())
     wait_until("a plain volume", lambda: not volume.view().get("replication"), TIMEOUT)
     assert project.up() == []

@@ -1,11 +1,20 @@
 """Edits in a checkout reach the services, and never replace what a task wrote."""
 
+import shlex
 import shutil
 
 import pytest
 
 from ..common import run
-from ..compose.steps import eventually, home_project, http_get, remote_project, service
+from ..compose.steps import (
+    error_of,
+    eventually,
+    home_project,
+    http_get,
+    job_names,
+    remote_project,
+    service,
+)
 from .steps import append, contents, wait_for_verdict
 
 SERVICES = {"app": service(restart="always", volumes=["./conf:/conf", "./data:/data"])}
@@ -44,6 +53,11 @@ def test_edits_arrive(cluster, name, create, flags):
 
     outdated.up()
     assert settings(project) == ["second", "first"]
+    assert project.sh("app", "ls /conf").split() == ["a", "b", "new"]
+
+    shutil.rmtree(project.files / "conf/new")
+    project.up()
+    assert project.sh("app", "ls /conf").split() == ["a", "b"]
 
     project.sh("app", "echo task >/conf/b")
     project.write({"conf/a": "third", "conf/b": "third"})
@@ -64,17 +78,68 @@ def test_the_outdated_directory_does_not_reach_the_live_data(cluster):
     project.up()
     project.sh("app", "echo 250 >/data/rows")
     project.up("--copies=2")
+    assert run("tar", "-C", project.files, "-cf", "/dev/null", "data", check=False).returncode != 0
 
     for file in ("data/rows", "data/unpaid"):
         project.write({file: "100"})
         assert project.error("compose", "up", "-d")["code"] == "edit_conflict"
         (project.files / file).unlink()
-    project.write({"conf/a": "second"})
+    project.write({"conf/a": "second", "conf/b": "first"})
     project.up("--overwrite", "conf")
     project.write({"conf/b": "second"})
     project.up()
     assert settings(project) == ["second", "second"]
     assert project.sh("app", "cat /data/*") == "250"
+
+
+def git(project, *args):
+    options = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+    argv = [*project.client.prefix, "git", *options, "-C", project.directory, *args]
+    return run(*argv, env={"GIT_CONFIG_GLOBAL": "/dev/null"}).stdout
+
+
+def test_tracked_files_remain_the_source_after_a_conversion(cluster):
+    project = checkout(home_project(cluster, "tracked"))
+    for command in (["init"], ["add", "conf", "compose.yaml"], ["commit", "-m", "first"]):
+        git(project, *command)
+    project.up()
+    append(project, "app", ["/conf/cache"], "task")
+    project.up("--copies=2")
+    assert git(project, "status", "--porcelain").splitlines() == ["?? conf/MOVED-BY-STARLING.txt"]
+
+    git(project, "rm", "conf/b")
+    project.up()
+    assert project.sh("app", "ls /conf; ls /data").split() == ["a", "cache", "rows"]
+
+
+def test_files_of_a_stopped_service_can_be_changed(cluster):
+    project = checkout(remote_project(cluster, "broken"))
+    project.up("--copies=2")
+    append(project, "app", ["/data/rows"], "live")
+
+    def edit(editor):
+        env = {"EDITOR": editor, "TMPDIR": str(drafts)}
+        return project.cli("--json", "compose", "edit", "data/rows", env=env, check=False)
+
+    # A task writes while the editor is open.
+    drafts = cluster.write("operator/drafts", {"editor": ""})
+    write = project.argv("compose", "exec", "-T", "app", "sh", "-c", "echo late >>/data/rows")
+    (drafts / "editor").write_text(f'echo draft >"$1"; {shlex.join(map(str, write))}')
+    assert error_of(edit(f"sh {drafts}/editor"))["code"] == "edit_conflict"
+    assert [file.read_text() for file in drafts.glob("*/rows")] == ["draft\n"]
+
+    project.compose("stop")
+    jobs = job_names(cluster)
+    assert edit("sed -i s/live/edited/").returncode == 0
+    project.compose("cp", "app:/data/rows", "fetched")
+    assert (project.files / "fetched").read_text().split() == ["seed", "edited", "late"]
+    project.compose("cp", "fetched", "app:/data/copied")
+    assert project.error("compose", "cp", "fetched", "app:/tmp")["code"] == "not_running"
+    eventually("the jobs", lambda: job_names(cluster), jobs)
+
+    project.compose("start")
+    files = ["/data/rows", "/data/copied"]
+    assert contents(project, "app", files) == dict.fromkeys(files, "seed edited late")
 
 
 def test_without_the_flag_only_the_home_edits_its_directory(cluster):

@@ -62,7 +62,10 @@ def test_docker_keeps_the_project_until_an_import_succeeds(cluster):
         assert project.sh("db", "hostname") == hostname
 
         append(project, "db", FILES, "imported")
+        assert not (project.files / "data").exists()
+        project.up("--copies=1")
         project.compose("stop")
         docker_compose(docker, project, "start")
-        assert under_docker(f"cat {' '.join(FILES)}").split() == ["before", "after"] * len(FILES)
+        words = ["before", "after"] * len(FILES) + ["imported"]
+        assert under_docker(f"cat {' '.join(FILES)}").split() == words
         assert project.error("compose", "start")["code"] == "docker_running"

@@ -41,7 +41,7 @@ def copies_on(hosts: Sequence[Host]) -> list[Copy]:
         for host in hosts
         for volume in host.listed("volumes")
         for each in volume["copies"]
-        if (each["node"], each["state"]) == (host.name, "current")
+        if (each["node"], each["state"]) == (host.name, "current") and "replaced_by" not in volume
     ]
 
 

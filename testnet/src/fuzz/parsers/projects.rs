@@ -13,7 +13,8 @@ use super::ensure;
 use crate::fuzz::{Fate, Input, Kind};
 
 pub(super) const EDITS: &str = r#"{"at":1,"mounts":["files"],"deleted":["files/b"],"files":{"files/a":
-{"version":{"hash":7,"mode":33188,"size":3,"modified":9},"owner":[0,0],"action":"Write"}}}"#;
+{"version":{"hash":7,"mode":33188,"size":3,"modified":9},"owner":[0,0],"action":"Write","committed":4}},
+"removed":["files/c"],"held":{"files/d":5,"files/e":null},"checkout":6}"#;
 
 pub(super) fn seeds() -> [Input; 10] {
     [

@@ -291,6 +291,8 @@ export interface Volume {
   anonymous: boolean;
   conflict: boolean;
   used_by: string[];
+  /** The project volume that has its data. */
+  replaced_by?: string;
   copies: VolumeCopy[];
   replication?: { copies: number; size: number; automatic_failover: boolean };
 }

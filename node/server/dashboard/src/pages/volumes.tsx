@@ -19,12 +19,15 @@ const SIZES_POLL_MS = 30_000;
 
 const copyKey = (copy: VolumeCopy) => `${copy.node}/${copy.id}`;
 
-const perCopy = (render: (copy: VolumeCopy) => ComponentChildren) => (volume: Volume) =>
-  volume.copies.map((copy) => (
-    <div class="copy" key={copyKey(copy)}>
-      {render(copy)}
-    </div>
-  ));
+const sizeKey = (copy: VolumeCopy, volume: Volume) => `${volume.name}/${copyKey(copy)}`;
+
+const perCopy =
+  (render: (copy: VolumeCopy, volume: Volume) => ComponentChildren) => (volume: Volume) =>
+    volume.copies.map((copy) => (
+      <div class="copy" key={copyKey(copy)}>
+        {render(copy, volume)}
+      </div>
+    ));
 
 function CopyState({ copy: { reachable, mirror, state } }: { copy: VolumeCopy }) {
   return (
@@ -35,10 +38,11 @@ function CopyState({ copy: { reachable, mirror, state } }: { copy: VolumeCopy })
   );
 }
 
-function Details({ volume: { replication, copies } }: { volume: Volume }) {
+function Details({ volume: { replication, copies, replaced_by } }: { volume: Volume }) {
   return (
     <div class="wrap">
-      {replication && (
+      {replaced_by && <p>Part of {replaced_by}</p>}
+      {replication && !replaced_by && (
         <p>
           {replication.copies} copies of {format.bytes(replication.size)};{" "}
           {replication.automatic_failover ? "can fail over" : "cannot fail over"}
@@ -62,11 +66,12 @@ export function VolumesPage() {
   // The agent refuses the backup status to a namespaced token.
   const backups = usePoll<BackupStatus>(useNamespace() ? undefined : "/backups/status").data;
   const lastBackup = (volume: Volume) => {
-    const time = backups?.volumes?.[format.qualifiedName(volume)]?.time;
+    const name = format.qualifiedName({ ...volume, name: volume.replaced_by ?? volume.name });
+    const time = backups?.volumes?.[name]?.time;
     return time ? <a href={href(["backups"])}>{format.ago(time)}</a> : "none";
   };
   const sizes = new Map(
-    measured.flatMap((volume) => volume.copies).map((copy) => [copyKey(copy), copy.bytes]),
+    measured.flatMap((volume) => volume.copies.map((copy) => [sizeKey(copy, volume), copy.bytes])),
   );
   return (
     <>
@@ -95,9 +100,15 @@ export function VolumesPage() {
                       {moving_to && <Badge state={`moving to ${moving_to}`} tone="warn" />}
                     </span>
                   )),
-                  State: perCopy((copy) => <CopyState copy={copy} />),
-                  Size: perCopy((copy) => {
-                    const bytes = sizes.get(copyKey(copy));
+                  State: perCopy((copy, { replaced_by }) =>
+                    replaced_by && copy.state === "diverged" ? (
+                      <Badge state="outdated" />
+                    ) : (
+                      <CopyState copy={copy} />
+                    ),
+                  ),
+                  Size: perCopy((copy, volume) => {
+                    const bytes = sizes.get(sizeKey(copy, volume));
                     return bytes == null ? "–" : format.bytes(bytes);
                   }),
                   "Used by": (volume) => <JobLinks names={volume.used_by} />,
