@@ -10,7 +10,9 @@ from .steps import (
     eventually,
     home_project,
     http_get,
+    job_names,
     new_project,
+    remote_project,
     server,
     service,
 )
@@ -68,6 +70,31 @@ def test_deploy_spreads(cluster: Cluster) -> None:
     nodes = project.nodes()
     assert len(set(nodes.pop("three"))) > 1
     expect("nodes", nodes, {"one": ["n1"], "global": ["n1", "n2", "n3"], "placed": ["n3"]})
+
+
+def test_a_path_is_seeded_where_its_service_may_run(cluster: Cluster) -> None:
+    project = remote_project(cluster, "branch")
+    hosts = {f"on-{host.name}": host for host in cluster.hosts[1:]}
+    project.write({f"{name}/rows": name for name in hosts})
+    project.define(
+        {name: service(on=it, volumes=[f"./{name}:/data"]) for name, it in hosts.items()}
+    )
+    project.up()
+    assert project.nodes() == {name: [host.name] for name, host in hosts.items()}
+    assert [project.sh(name, "cat /data/rows") for name in hosts] == list(hosts)
+
+
+def test_a_global_service_that_a_node_refuses_starts_nothing(cluster: Cluster) -> None:
+    project = new_project(cluster, "metrics")
+    exporter = service(volumes=["/:/host:ro"], deploy={"mode": "global"})
+    project.define({"store": service(), "exporter": exporter})
+    assert project.error("compose", "up", "-d")["code"] == "unschedulable"
+    assert job_names(cluster) == []
+
+    exporter["deploy"]["placement"] = {"constraints": ["node.hostname==n1"]}
+    project.define({"store": service(), "exporter": exporter})
+    project.up()
+    assert project.nodes() == {"store": ["n1"], "exporter": ["n1"]}
 
 
 def test_power_cut_of_the_home(cluster: Cluster) -> None:

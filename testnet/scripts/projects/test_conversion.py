@@ -4,7 +4,7 @@ import os
 import subprocess
 
 from ..common import run, wait_until
-from ..compose.steps import home_project, service
+from ..compose.steps import home_project, remote_project, service
 from .steps import TIMEOUT, append, contents, project_volume, running, wait_for_verdict
 
 # The image declares /data.
@@ -91,6 +91,30 @@ def test_converting_back_keeps_the_checkout_in_place(cluster):
     assert (project.files / "rows").read_text().split() == ["seed", "replicated", "back"]
     assert (project.files / ".starling.old/rows").read_text() == "seed\n"
     assert list((project.files / ".git").iterdir()) == []
+
+
+def test_a_project_outdates_only_what_it_has_copied(cluster):
+    wiki, site = (home_project(cluster, name) for name in ("wiki", "site"))
+    wiki.write({"data/page": "page"})
+    wiki.define({"app": service(volumes=["./data:/data", "db:/db"])}, volumes={"db": None})
+    site.define({"app": service(volumes=["db:/db"])}, volumes={"db": None})
+    wiki.up()
+    site.up("--copies=2")
+
+    laptop = remote_project(cluster, "site")
+    laptop.write({"../wiki/data/page": "other"})
+    laptop.define({"app": service(volumes=["db:/db", "../wiki/data:/pages"])}, volumes={"db": None})
+    laptop.up()
+    home = site.request("GET /v1/projects/site")[1]["home"]
+    parts = {"volumes/wiki_db": {"is_inside": True, "original": None}}
+    claim = {"home": home, "services": {}, "copies": 2, "parts": parts}
+    assert site.request("POST /v1/projects/site/up", claim)[0] == 400
+    wiki.compose("restart")
+    assert wiki.sh("app", "cat /data/page") == "page"
+
+    # A second project volume would split the data of a shared volume.
+    wiki.define({"app": service(volumes=["db:/db"])}, volumes={"db": {"name": "site_db"}})
+    assert wiki.error("compose", "up", "-d", "--copies=2")["code"] == "data_moved"
 
 
 def test_outdated_directories_cannot_be_mounted(cluster):

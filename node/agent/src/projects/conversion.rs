@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use gossip_core::spec::JobSpec;
 use serde::{Deserialize, Serialize};
+use starling_api::access::Role;
 use starling_api::file::project::{
     ProjectRecord, Record, Replace, StorageRecord, UpEvent, UpRequest,
 };
@@ -124,6 +125,7 @@ impl Conversion {
                 storage::PARTS_MAX
             )));
         }
+        projects.check_claims(principal, &this.project, &this.request.parts).await?;
         let record = this.record(projects).await?;
         this.former_copies = record.copies;
         let members = projects.members(principal, &this.project, None).await?;
@@ -292,13 +294,16 @@ impl Conversion {
         }
         let copies = self.request.copies.or(self.former_copies).filter(|copies| *copies > 1);
         let (old, id) = (self.record(projects).await?, self.stops_services().then_some(self.id));
-        if (old.copies, old.conversion) == (copies, id) {
-            return Ok(());
-        }
-        self.change(projects, |record: &mut StorageRecord| {
-            (record.copies, record.conversion) = (copies, id)
-        })
-        .await
+        let is_local_admin = self.principal.role == Role::Admin
+            && self.principal.host_user.is_some()
+            && self.request.home.node == projects.agent.facts.node;
+        let change = |record: &mut StorageRecord| {
+            (record.copies, record.conversion) = (copies, id);
+            record.note_parts(&self.request.parts, is_local_admin);
+        };
+        let mut new = old.clone();
+        change(&mut new);
+        if new == old { Ok(()) } else { self.change(projects, change).await }
     }
 
     /// Returns notices. After a failure the old services run again.

@@ -88,6 +88,26 @@ pub(super) fn check_nodes(core: &Core, spec: &JobSpec) -> Result<(), ServiceErro
     Ok(())
 }
 
+/// A global service is up only once it runs on every node that matches.
+pub(super) fn check_global(core: &Core, now: Moment, spec: &JobSpec) -> Result<(), ServiceError> {
+    let views = if spec.global { core.node_views(now) } else { Vec::new() };
+    let open =
+        views.iter().filter(|view| !(view.declines || view.cordoned || core.is_lost(&view.id)));
+    let reasons = Vec::from_iter(open.filter_map(|view| {
+        let card = core.state().node(&view.id).filter(|card| !card.trusts_jobs)?;
+        let mut groups = spec.groups.iter().filter(|group| group.may_be_on(&view.id, card));
+        Some(format!("{}: {}", view.name, groups.find_map(|group| group.needs_trust(&view.id))?))
+    }));
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    let complaint =
+        Complaint::new("unschedulable", format!("not every node can run {}", spec.reference()));
+    let hint =
+        "restart their agents with --trust-jobs, or exclude them with a placement constraint";
+    Err(ServiceError::conflict(complaint.because(few(reasons).join("; ")).hint(hint)))
+}
+
 /// The users of a project volume run on one node.
 pub(super) fn check_together(core: &Core, specs: &[JobSpec]) -> Result<(), ServiceError> {
     let (mut nodes, mut sum) =

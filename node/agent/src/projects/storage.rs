@@ -216,6 +216,27 @@ impl Projects {
         })
     }
 
+    /// A named volume counts as outdated once it is a part, so it must be the caller's, and be copied.
+    pub(super) async fn check_claims(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        parts: &Parts,
+    ) -> Result<(), ServiceError> {
+        let layout = self.layout(project).await?;
+        for (part, wanted) in parts.iter().filter(|(part, own)| own.is_inside && !layout.has(part))
+        {
+            let Some(name) = part.strip_prefix(storage::VOLUMES) else { continue };
+            if wanted.original != Some(Original::Volume(name.to_owned())) {
+                return Err(bad(format!("the original of {part:.100} must be that volume")));
+            }
+            let name = format!("{}/{name}", project.namespace);
+            self.volumes.changeable(principal, &name).await?;
+            self.check_not_moved(principal, &name).await?;
+        }
+        Ok(())
+    }
+
     /// Refuses a volume or a host path whose live data is elsewhere.
     pub(crate) async fn check_not_moved(
         &self,

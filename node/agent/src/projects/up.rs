@@ -221,7 +221,11 @@ impl Projects {
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)
                     .await?,
             );
-            let (spec, volumes) = (spec.clone(), Arc::clone(&volumes));
+            let (own, spec, volumes) = (spec.clone(), spec.clone(), Arc::clone(&volumes));
+            self.agent
+                .store
+                .look(move |core, now| preflight::check_global(core, now.moment, &own))
+                .await??;
             self.agent
                 .store
                 .read(move |reader| {

@@ -102,15 +102,13 @@ pub(crate) fn moved_path(
     node: Option<NodeId>,
     path: &str,
 ) -> Option<ProjectName> {
-    ProjectName::records::<StorageRecord>(reader).find_map(|(project, _)| {
+    ProjectName::records::<StorageRecord>(reader).find_map(|(project, record)| {
         let home = reader
             .project(&project.namespace, &project.name)
             .home
             .filter(|home| node.is_none_or(|node| node == home.node))?;
-        project
-            .layout(reader)
-            .has(&storage::file_part(&home.directory?, path.as_ref())?)
-            .then_some(project)
+        let part = storage::file_part(&home.directory?, path.as_ref())?;
+        (project.layout(reader).has(&part) && !record.remote.has(&part)).then_some(project)
     })
 }
 

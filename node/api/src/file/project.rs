@@ -13,7 +13,7 @@ use starling_core::view::{JobView, TaskView};
 
 use super::checkout::{Checkout, Origin};
 use super::resources::{Prerequisites, ProfileNeeds};
-use super::storage::{Layout, Parts};
+use super::storage::{FILES, Layout, Parts, is_within};
 use crate::deploy::JobReport;
 use crate::frameworks::document::{Collection, Document, Name};
 use crate::types::Complaint;
@@ -98,6 +98,35 @@ pub struct StorageRecord {
     pub layout: Layout,
     /// The id of the conversion that is under way.
     pub conversion: Option<u32>,
+    /// The relative paths that no admin of the home node has put into the volume. That node's own
+    /// paths of these names may belong to anyone, and are not outdated.
+    #[serde(skip_serializing_if = "Layout::is_empty")]
+    pub remote: Layout,
+}
+
+impl StorageRecord {
+    /// Updates `remote` before these parts enter the layout.
+    pub fn note_parts(&mut self, parts: &Parts, is_local_admin: bool) {
+        let (layout, remote) = (&self.layout, &mut self.remote);
+        remote.0.retain(|part, _| layout.0.contains_key(part));
+        let paths =
+            parts.iter().filter(|(part, wanted)| wanted.is_inside && part.starts_with(FILES));
+        for (part, _) in paths {
+            if is_local_admin {
+                remote.0.retain(|inner, _| !is_within(inner, part));
+            } else if layout.has(part) {
+                continue;
+            } else {
+                for inner in layout.inside_below(part) {
+                    remote.0.insert(inner.clone(), remote.has(&inner));
+                }
+            }
+            remote.0.insert(part.clone(), !is_local_admin);
+        }
+        if remote.inside().next().is_none() {
+            remote.0.clear();
+        }
+    }
 }
 
 /// A document of which each project has one.

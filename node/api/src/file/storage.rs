@@ -193,6 +193,27 @@ mod tests {
     }
 
     #[test]
+    fn only_an_admin_of_the_home_makes_its_paths_outdated() {
+        let mut record = crate::file::project::StorageRecord::default();
+        let all = ["files/a/own", "files/a/other", "files/b"];
+        for (wanted, is_admin, outdated) in [
+            ("files/a/own", true, &all[..1]),
+            ("files/a", false, &all[..1]),
+            ("files/a/other", false, &all[..1]),
+            ("files/a/own", false, &all[..1]),
+            ("files", false, &all[..1]),
+            ("files/a", true, &all[..2]),
+            ("files", true, &all[..]),
+        ] {
+            let parts = paths(&[wanted], true);
+            record.note_parts(&parts, is_admin);
+            record.layout = record.layout.plan(&parts).1;
+            let is_outdated = |part: &&str| record.layout.has(part) && !record.remote.has(part);
+            assert_eq!(Vec::from_iter(all.into_iter().filter(is_outdated)), outdated, "{wanted}");
+        }
+    }
+
+    #[test]
     fn data_is_copied_once_and_only_if_it_is_elsewhere() {
         for (before, wanted, is_inside, copied) in [
             (

@@ -8,13 +8,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, stream};
+use gossip_core::constraint::Place;
 use gossip_core::container::{Provided, SHIPPED_NAME, normalize_path};
+use gossip_core::id::NodeId;
 use gossip_core::object_ref::FileAccess;
 use gossip_core::spec::Program;
 use starling_agent::images::build::Store as _;
 use starling_api::file::compose::{LocalMount, LocalPath, LocalUse, StackJob};
-use starling_api::file::project::Home;
+use starling_api::file::project::{Home, ProjectJob};
 use starling_api::text::segment;
+use starling_core::view::{Listing, NodeView};
 use tokio_util::io::ReaderStream;
 
 use crate::cli::errors::Failed;
@@ -69,6 +72,7 @@ pub(super) enum Builds {
 
 pub(super) async fn prepare(
     jobs: &mut [StackJob],
+    deployed: &[ProjectJob],
     builds: Builds,
     client: &mut Client,
     out: Output,
@@ -88,7 +92,7 @@ pub(super) async fn prepare(
         ensure(&mut job.spec, client, out).await?;
         ship(job, client).await?;
     }
-    for job in jobs {
+    for job in &*jobs {
         for mount in &job.local {
             let LocalUse::Seeded(volume) = &mount.how else { continue };
             // A conversion fills it.
@@ -107,7 +111,10 @@ pub(super) async fn prepare(
                 }
                 Err(failed) if failed.code() == Some("no_such_volume") => {
                     out.note(&format!("{}: {}", job.service, mount.describe()));
-                    seed(&route, mount.source.join(""), client).await?;
+                    let users =
+                        jobs.iter().filter(|job| job.local.iter().any(|own| own.how == mount.how));
+                    let node = seed_node(&Vec::from_iter(users), deployed, client).await?;
+                    seed(&route, node, mount.source.join(""), client).await?;
                 }
                 found => _ = found?,
             }
@@ -164,12 +171,39 @@ pub(super) fn set_aside(paths: &BTreeSet<PathBuf>, home: &Home, volume: &str, ou
     }
 }
 
-async fn seed(route: &str, directory: PathBuf, client: &mut Client) -> Result<(), Failed> {
+/// A node that can run all users of a new seeded volume, preferably the one that has their other data.
+async fn seed_node(
+    users: &[&StackJob],
+    deployed: &[ProjectJob],
+    client: &mut Client,
+) -> Result<Option<NodeId>, Failed> {
+    let mut nodes = client.get("/v1/nodes").await?.parse::<Listing<NodeView>>()?.items;
+    let groups = || users.iter().flat_map(|job| &job.spec.groups);
+    nodes.retain(|NodeView { id, name, labels, state, .. }| {
+        let place = Place { id: *id, name: name.clone(), labels: labels.clone() };
+        state == "ready"
+            && groups().flat_map(|group| &group.constraints).all(|it| it.may_fit(&place))
+    });
+    let present = users.iter().find_map(|job| ProjectJob::current(deployed, &job.service)?.node);
+    let preferred = groups().find_map(|group| group.prefers);
+    let rank = |node: &&NodeView| {
+        (Some(node.id) == present, Some(node.id) == preferred, !node.cordoned, node.me)
+    };
+    Ok(nodes.iter().max_by_key(rank).map(|node| node.id))
+}
+
+async fn seed(
+    route: &str,
+    node: Option<NodeId>,
+    directory: PathBuf,
+    client: &mut Client,
+) -> Result<(), Failed> {
+    let query = node.map(|node| format!("?node={node}")).unwrap_or_default();
     let pack = move |output: &mut dyn io::Write| {
         runtime::pack(&directory, Path::new("."), output)?
             .map_or(Ok(()), |left_out| Err(io::Error::other(left_out)))
     };
-    upload(&format!("{route}/import"), pack, client).await.map(drop)
+    upload(&format!("{route}/import{query}"), pack, client).await.map(drop)
 }
 
 /// Posts what a blocking function writes, and returns the reply.

@@ -84,6 +84,7 @@ pub(super) async fn run(
     let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
     local::prepare(
         &mut stack.jobs,
+        &deployment.view.jobs,
         if args.build { Builds::All } else { Builds::Missing },
         client,
         out,

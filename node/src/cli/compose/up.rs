@@ -247,7 +247,7 @@ pub(super) async fn start(
     }
     let Translated { mut stack, home, .. } = translated;
     let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
-    local::prepare(&mut stack.jobs, args.builds(), client, out).await?;
+    local::prepare(&mut stack.jobs, &deployment.view.jobs, args.builds(), client, out).await?;
     edits::deliver(&args.edits, deployment, &stack, client, out).await?;
     orphans(args, deployment, client, out).await?;
     let request = args.complete(stack.into_request(home, prerequisites));
