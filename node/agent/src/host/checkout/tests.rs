@@ -1,6 +1,7 @@
 //! Checkouts in a temporary directory.
 
 use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::{fs, io};
 
 use super::*;
