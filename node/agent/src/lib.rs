@@ -29,3 +29,4 @@ mod volumes;
 pub use gossip::IDENTITY_FILE;
 
 pub use self::projects::outdated::set_aside;
+pub use self::projects::storage::deployed_volume;

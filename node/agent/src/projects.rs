@@ -16,7 +16,7 @@ mod preflight;
 mod prerequisites;
 mod progress;
 mod replace;
-mod storage;
+pub(crate) mod storage;
 mod transfer;
 mod up;
 

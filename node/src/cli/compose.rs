@@ -4,6 +4,7 @@ mod deployment;
 mod down;
 mod editor;
 mod edits;
+mod export;
 mod files;
 mod images;
 mod import;
@@ -66,6 +67,8 @@ enum ComposeCommand {
     Up(up::UpArgs),
     /// Take the project over from this host's Docker, with its images and volumes
     Import(import::ImportArgs),
+    /// Write the files, images and data from which Docker starts the stopped project
+    Export(export::ExportArgs),
     /// Remove the services, networks, secrets and configs; volumes stay
     Down(down::DownArgs),
     #[command(flatten)]
@@ -139,10 +142,14 @@ fn config(project: &Project, args: &ConfigArgs, out: Output) -> Result<(), Faile
     let text = match (out.format, args.format.as_deref()) {
         (Format::Quiet, _) => return Ok(()),
         (Format::Json, _) | (_, Some("json")) => format!("{:#}", project.config()),
-        _ => serde_saphyr::to_string(&project.config())
-            .map_err(|error| Complaint::new("internal", "cannot write YAML").because(error))?,
+        _ => yaml(&project.config())?,
     };
     out.json(text.trim_end().as_bytes())
+}
+
+fn yaml(model: &serde_json::Value) -> Result<String, Complaint> {
+    serde_saphyr::to_string(model)
+        .map_err(|error| Complaint::new("internal", "cannot write YAML").because(error))
 }
 
 pub(crate) async fn run(
@@ -174,6 +181,9 @@ pub(crate) async fn run(
         ComposeCommand::Up(args) => up::up(args, deployment, client, out).await,
         ComposeCommand::Import(args) => {
             Box::pin(import::import(args, deployment, client, out)).await
+        }
+        ComposeCommand::Export(args) => {
+            or_interrupt(Box::pin(export::export(args, deployment, client, out))).await
         }
         ComposeCommand::Down(args) => down::down(args, &deployment, client, out).await,
         ComposeCommand::Lifecycle(command) => {

@@ -1,4 +1,4 @@
-"""WordPress moves in from Docker, loses its host, and is then restored from a backup."""
+"""WordPress moves in from Docker, loses its host, is restored from a backup, and moves back."""
 
 from dataclasses import replace
 
@@ -63,5 +63,14 @@ def test_import_failover_and_restore(cluster):
     replace_hosts(cluster, 2)
     assert restore_cluster(cluster.first, repository)["stopped"] == []
     blog.expect_posts(posts)
-    blog.expect_posts([blog.publish("Written after the restore")])
+    posts.append(blog.publish("Written after the restore"))
     volume.wait_healthy()
+
+    project = home_project(cluster, "blog")
+    project.write({"compose.yaml": COMPOSE_FILE})
+    project.compose("-p", "blog", "down")
+    project.compose("-p", "blog", "export", "../exported")
+    exported = home_project(cluster, "exported")
+    with dockerd(cluster.first, exported.directory / "images.tar") as docker:
+        docker_compose(docker, exported, "up", "--wait")
+        Blog(cluster.first.address).expect_posts(posts)

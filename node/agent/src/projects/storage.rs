@@ -28,7 +28,7 @@ const SIZE_MIN: u64 = 1 << 30;
 const SMALL_BYTES: u64 = 64 << 20;
 
 /// The name under which a replica mounts an anonymous volume outside the project volume.
-fn deployed_volume(
+pub fn deployed_volume(
     deployed: &[ProjectJob],
     service: &str,
     (target, index): (&str, u32),

@@ -9,6 +9,7 @@
 mod canonical;
 mod copies;
 mod environment;
+mod export;
 mod hooks;
 mod interpolate;
 mod keys;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use runtime::input::Text;
 use serde_json::{Map, Value, json};
 
+pub use self::export::{Exported, ExportedObject};
 pub use self::interpolate::{Variables, dotenv, interpolate};
 pub use self::mounts::{LocalMount, LocalUse, seed_volume, unseed_steps};
 pub use self::placement::{is_released, uses_machine};

@@ -23,14 +23,18 @@ use crate::client::Client;
 pub(crate) struct SaveArgs {
     /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
-    output: Option<PathBuf>,
+    pub(in crate::cli) output: Option<PathBuf>,
     /// Names, ids or id prefixes
     #[arg(value_name = "IMAGE", required = true)]
-    names: Vec<String>,
+    pub(in crate::cli) names: Vec<String>,
 }
 
 /// `starling image save`.
-pub(super) async fn save(args: SaveArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
+pub(in crate::cli) async fn save(
+    args: SaveArgs,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
     if args.output.is_none() && io::stdout().is_terminal() {
         return Err(Complaint::new("usage", "cannot write an archive to a terminal")
             .hint("use `starling image save -o FILE IMAGE`, or redirect the output")

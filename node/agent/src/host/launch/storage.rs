@@ -119,7 +119,7 @@ pub fn anonymous_volume(origin: JobId, (group, index): (&GroupName, u32), target
 }
 
 /// The volumes that an image declares and that none of the task's mounts replaces.
-pub(crate) fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<String> {
+pub fn image_volumes(task: &TaskSpec, image: &ImageConfig) -> BTreeSet<String> {
     let is_kernels =
         |path: &str| matches!(path.split('/').nth(1), Some("" | "proc" | "sys" | "dev"));
     let is_open = |path: &str| {
