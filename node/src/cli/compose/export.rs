@@ -4,7 +4,7 @@
 
 mod directory;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -85,12 +85,19 @@ pub(super) async fn export(
         directory: Directory::new(args.directory.clone())?,
         model,
         images: BTreeSet::new(),
+        files: BTreeMap::new(),
         out,
     };
     for job in &stack.jobs {
         export.service(job, client).await?;
     }
-    let Export { directory, mut model, images, .. } = export;
+    let Export { directory, mut model, images, files, .. } = export;
+    for (path, source) in files {
+        // An outer directory comes first, and brings it along.
+        if !matches!(directory.has(&path), Ok(true)) {
+            directory.copy(&source, &path).await?;
+        }
+    }
     stack.hostnames.iter().for_each(|(service, name)| model.set_hostname(service, name));
     for ExportedObject { path, content } in objects {
         match content {
@@ -127,6 +134,8 @@ struct Export<'a> {
     directory: Directory,
     model: Exported,
     images: BTreeSet<String>,
+    /// The paths of the checkout to copy, by their destinations.
+    files: BTreeMap<String, PathBuf>,
     out: Output,
 }
 
@@ -184,7 +193,7 @@ impl Export<'_> {
             };
             let path = match delivered {
                 Some(path) => path,
-                None => self.local(&local.source, &local.how).await?,
+                None => self.local(&local.source, &local.how)?,
             };
             self.model.bind(service, &local.target, &path, is_read_only);
         }
@@ -272,7 +281,7 @@ impl Export<'_> {
     }
 
     /// The copy of a path of the checkout.
-    async fn local(&self, source: &Path, how: &LocalUse) -> Result<String, Failed> {
+    fn local(&mut self, source: &Path, how: &LocalUse) -> Result<String, Failed> {
         let shown = source.display();
         if matches!(how, LocalUse::Bound | LocalUse::Live) && !self.is_at_home {
             return Err(refused(
@@ -287,7 +296,7 @@ impl Export<'_> {
             ));
         };
         if source.exists() {
-            self.directory.copy(source, &path).await?;
+            self.files.insert(path.clone(), source.to_owned());
         } else if *how == LocalUse::Shipped {
             return Err(refused(
                 format!("{shown} is missing"),
