@@ -19,7 +19,7 @@ pub(crate) mod ssh;
 pub(crate) mod stdio;
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
@@ -76,7 +76,7 @@ pub(crate) struct AckArgs {
 #[derive(Debug)]
 pub(crate) struct Client {
     door: Door,
-    idle: Option<Connection>,
+    idle: Option<(Connection, Instant)>,
     /// What is said of disks where something is changed.
     ack: Option<String>,
 }
@@ -165,7 +165,7 @@ impl Client {
     /// Connects without the time limit of a request, because `ssh` may be asking the user.
     pub(crate) async fn connect(&mut self) -> Result<(), Failed> {
         if self.idle.is_none() {
-            self.idle = Some(connect(&self.door).await?);
+            self.idle = Some((connect(&self.door).await?, Instant::now()));
         }
         Ok(())
     }
@@ -318,7 +318,7 @@ impl Client {
             Ok((Answer { status, body: whole(answer).await? }, connection))
         };
         let (answer, connection) = in_time(patience, exchange).await?;
-        self.idle = Some(connection);
+        self.idle = Some((connection, Instant::now()));
         Ok(answer)
     }
 
@@ -354,7 +354,11 @@ impl Client {
 }
 
 /// A connection kept from the last request, unless the agent closed it since.
-async fn ready(mut idle: Connection) -> Option<Connection> {
+async fn ready((mut idle, since): (Connection, Instant)) -> Option<Connection> {
+    // A request would be lost if the agent's idle timeout ended while it is on its way.
+    if since.elapsed() > starling_agent::peer::http::HEADERS_FOR / 2 {
+        return None;
+    }
     idle.sender.ready().await.ok().map(|()| idle)
 }
 

@@ -38,7 +38,7 @@ def test_named_volumes_keep_their_names(cluster):
     project.up("--copies=2")
     append(project, "db", files, "live")
     cluster.first.cli("volume", "export", "names_old", "-o", project.directory / "old.tar")
-    assert run("tar", "-xOf", project.files / "old.tar", "./rows").stdout.split() == [
+    assert run("tar", "-xOf", project.files / "old.tar", "rows").stdout.split() == [
         "plain",
         "live",
     ]

@@ -108,7 +108,7 @@ def test_a_project_outdates_only_what_it_has_copied(cluster):
     home = site.request("GET /v1/projects/site")[1]["home"]
     parts = {"volumes/wiki_db": {"is_inside": True, "original": None}}
     claim = {"home": home, "services": {}, "copies": 2, "parts": parts}
-    assert site.request("POST /v1/projects/site/up", claim)[0] == 400
+    assert site.request("POST /v1/projects/site/up", claim)[0] == 422
     wiki.compose("restart")
     assert wiki.sh("app", "cat /data/page") == "page"
 

@@ -42,7 +42,7 @@ def test_docker_starts_an_exported_project_with_its_data(cluster):
     with dockerd(cluster.first) as docker:
         for name, fingerprint in expected.items():
             exported = home_project(cluster, name)
-            docker.cli("image", "load", "-i", exported.directory / "images.tar")
+            docker.cli("image", "load", "-i", exported.files / "images.tar")
             docker_compose(docker, exported, "up", "-d")
             read = ["exec", "-T", "app", "sh", "-ec", FINGERPRINT]
             assert docker_compose(docker, exported, *read) == fingerprint

@@ -71,6 +71,6 @@ def test_import_failover_and_restore(cluster):
     project.compose("-p", "blog", "down")
     project.compose("-p", "blog", "export", "../exported")
     exported = home_project(cluster, "exported")
-    with dockerd(cluster.first, exported.directory / "images.tar") as docker:
+    with dockerd(cluster.first, exported.files / "images.tar") as docker:
         docker_compose(docker, exported, "up", "--wait")
         Blog(cluster.first.address).expect_posts(posts)

@@ -56,7 +56,8 @@ def test_primary_last_and_the_replica_does_not_return(cluster):
 def test_down_succeeds_only_once_the_host_can_be_turned_off(cluster):
     """The primary's agent is killed while its task ignores the stop signal."""
     roles = Volume(cluster).create(cluster.first)
-    service, stubborn = Service(), "touch /data/stopping; sleep 1d"
+    # Only the first stop takes long, because the service may run again before the cleanup.
+    service, stubborn = Service(), "test -e /data/stopping || { touch /data/stopping; sleep 1d; }"
     start_service(cluster, service.name, "-v", "data:/data", "--stop-timeout=600", on_stop=stubborn)
     service.expect_on(roles.primary)
     pid, files = roles.primary.read("status")["pid"], Volume(cluster).files(roles.primary)
