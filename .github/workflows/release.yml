@@ -15,7 +15,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # Linking on Debian 12 keeps the glibc floor at 2.34.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     strategy:
       matrix:
@@ -37,7 +37,6 @@ jobs:
         run: |
           # The build script reads the commit, and the checkout belongs to another user.
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          rustup target add ${{ matrix.target }}
           python3 -m scripts.common.cross ${{ matrix.architecture }} build --locked --profile dist --package starling
       - uses: actions/upload-artifact@v4
         with:
@@ -49,7 +48,7 @@ jobs:
   publish:
     needs: build
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     environment: release
     permissions:

@@ -143,23 +143,33 @@ macro_rules! fixed_bytes {
 
 fixed_bytes!(
     /// A node, or an operator: the Ed25519 public key that it proves to hold.
-    NodeId, 32, "node"
+    NodeId,
+    32,
+    "node"
 );
 fixed_bytes!(
     /// A cluster: the hash of its founding key and a random number.
-    ClusterId, 32, "cluster"
+    ClusterId,
+    32,
+    "cluster"
 );
 fixed_bytes!(
     /// A job, for as long as any node remembers it.
-    JobId, 16, "job"
+    JobId,
+    16,
+    "job"
 );
 fixed_bytes!(
     /// Content, by the SHA-256 of its bytes.
-    ContentHash, 32, "hash"
+    ContentHash,
+    32,
+    "hash"
 );
 fixed_bytes!(
     /// An Ed25519 signature.
-    Signature, 64, "signature"
+    Signature,
+    64,
+    "signature"
 );
 
 impl ContentHash {

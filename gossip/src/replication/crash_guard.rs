@@ -58,7 +58,7 @@ impl Suspects {
         let length = file.read_at(&mut bytes, 0)?;
         bytes.truncate(length);
         let (touched, entries) = bytes.split_at_checked(HASH_BYTES).unwrap_or_default();
-        let entries = entries.chunks_exact(ENTRY_BYTES).filter_map(|entry| {
+        let entries = entries.as_chunks::<ENTRY_BYTES>().0.iter().filter_map(|entry| {
             let (hash, count) = entry.split_at(HASH_BYTES);
             Some((ContentHash::new(hash.try_into().ok()?), *count.first()?))
         });

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
@@ -133,28 +133,28 @@ impl Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.file.metadata()?.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_exact_at(out, offset)?)
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.with_reserve(|| self.file.set_len(length))
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        Ok(self.with_reserve(|| self.file.set_len(length))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let synced = self.file.sync_data();
         if synced.is_err() {
             self.reserve.unsynced.store(true, Ordering::Release);
         }
-        synced
+        Ok(synced?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.with_reserve(|| self.file.write_all_at(data, offset))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.with_reserve(|| self.file.write_all_at(data, offset))?)
     }
 }
 

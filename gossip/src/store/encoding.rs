@@ -51,8 +51,8 @@ pub(crate) fn key(log: &LogId, number: u64) -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
     let (node, numbers) = key.split_at_mut(NodeId::LENGTH);
     node.copy_from_slice(log.node.as_bytes());
-    for (at, number) in numbers.chunks_exact_mut(8).zip([log.start, log.nonce, number]) {
-        at.copy_from_slice(&number.to_be_bytes());
+    for (at, number) in numbers.as_chunks_mut().0.iter_mut().zip([log.start, log.nonce, number]) {
+        *at = number.to_be_bytes();
     }
     key
 }
@@ -61,8 +61,8 @@ pub(crate) fn key(log: &LogId, number: u64) -> [u8; KEY_BYTES] {
 pub(crate) fn parse_key(key: &[u8]) -> Option<(LogId, u64)> {
     let key: &[u8; KEY_BYTES] = key.try_into().ok()?;
     let (node, numbers) = key.split_at(NodeId::LENGTH);
-    let mut numbers = numbers.chunks_exact(8).map(|eight| eight.try_into().map(u64::from_be_bytes));
-    let mut next = || numbers.next()?.ok();
+    let mut numbers = numbers.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+    let mut next = || numbers.next();
     let log = LogId { node: NodeId::new(node.try_into().ok()?), start: next()?, nonce: next()? };
     Some((log, next()?))
 }

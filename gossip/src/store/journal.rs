@@ -30,7 +30,7 @@ use gossip_core::id::{ClusterId, NodeId};
 use gossip_core::log::{Batch, LogId};
 use gossip_core::room::Room;
 use gossip_core::sign::Key;
-use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
+use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use serde::{Deserialize, Serialize};
 
 use self::inspect::inspect;

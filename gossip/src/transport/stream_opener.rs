@@ -116,6 +116,7 @@ mod tests {
     /// Stands for the task of a connection, which its waker keeps allocated.
     struct Task;
 
+    #[expect(clippy::manual_noop_waker, reason = "the test counts the references to the task")]
     impl Wake for Task {
         fn wake(self: Arc<Self>) {}
     }

@@ -5,6 +5,8 @@
 //! Limits come first among the behaviours, so that a connection over a limit is
 //! never counted elsewhere.
 
+#![expect(unreachable_code, reason = "the derived `NetworkBehaviour` forwards `Infallible` events")]
+
 use std::io;
 use std::num::NonZeroU8;
 use std::sync::Arc;

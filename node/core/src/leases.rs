@@ -26,7 +26,7 @@ pub(crate) struct Leases {
 impl Leases {
     pub(crate) fn new(cluster: &Cluster, now: Now) -> Self {
         let is_new = *cluster.state() == State::default() && !cluster.is_rescued();
-        let witness = Witness::new(Some(now.moment).filter(|_| !is_new));
+        let witness = Witness::new((!is_new).then_some(now.moment));
         Self { witness, away: BTreeSet::new(), panels: Panels::default() }
     }
 

@@ -135,7 +135,8 @@ impl Volume {
     }
 
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        Some(locked(&self.state)).filter(|_| self.closed.get().is_none()).ok_or_else(fenced)
+        let state = locked(&self.state);
+        self.closed.get().is_none().then_some(state).ok_or_else(fenced)
     }
 
     async fn wait_for<T>(&self, condition: impl Fn(&State) -> Option<T>) -> io::Result<T> {

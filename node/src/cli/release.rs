@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use digest_io::IoWrapper;
 use gossip_core::upgrade::SignedManifest;
 use runtime::input;
 use sha2::{Digest, Sha256};
@@ -37,13 +38,13 @@ pub(crate) struct Package {
 
 impl Package {
     pub(crate) fn of(name: &str, path: PathBuf) -> Result<Self, Error> {
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         let size = io::copy(&mut File::open(&path)?, &mut hash)?;
         Ok(Self {
             name: name.to_owned(),
             path,
             size,
-            sha256: data_encoding::HEXLOWER.encode(&hash.finalize()),
+            sha256: data_encoding::HEXLOWER.encode(&hash.0.finalize()),
         })
     }
 }

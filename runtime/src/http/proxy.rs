@@ -74,11 +74,10 @@ impl Proxies {
             .map(|entry| entry.strip_suffix(&port).unwrap_or(entry).trim_start_matches("*."))
             .collect();
         // Only the exclusions matter here, so any valid proxy URL will do.
-        let matcher = Matcher::builder().all("http://proxy.invalid").no(entries.join(",")).build();
+        let matcher =
+            Matcher::builder().all("http://proxy.invalid").no(entries.join(",")).build_lossy();
         let target = format!("http://{host}/").parse::<Uri>();
-        is_loopback
-            || entries.contains(&"*")
-            || target.is_ok_and(|target| matcher.intercept(&target).is_none())
+        is_loopback || target.is_ok_and(|target| matcher.intercept(&target).is_none())
     }
 }
 

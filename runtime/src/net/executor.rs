@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 use std::os::fd::BorrowedFd;
 use std::thread;
 
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::addresses::{Prefix6, Subnet};

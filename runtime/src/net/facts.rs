@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use super::plan::{Family, Names};

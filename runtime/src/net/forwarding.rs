@@ -9,7 +9,7 @@
 
 use std::fs;
 
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 
 use super::bridge::BridgeError;
 use super::executor::StepError;

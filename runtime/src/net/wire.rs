@@ -98,10 +98,10 @@ pub(super) struct Wire {
 
 impl Wire {
     /// Opens a socket in the calling thread's network namespace; `protocol` is one
-    /// of `netlink_sys::protocols`.
-    pub(super) fn open(protocol: isize) -> Result<Self, WireError> {
+    /// of the `libc::NETLINK_*` constants.
+    pub(super) fn open(protocol: i32) -> Result<Self, WireError> {
         let connect = || -> io::Result<Self> {
-            let mut socket = Socket::new(protocol)?;
+            let socket = Socket::new(protocol)?;
             let port = socket.bind_auto()?.port_number();
             socket.connect(&SocketAddr::new(0, 0))?;
             set_socket_timeout(socket.as_fd(), Timeout::Recv, Some(ANSWER_WAIT))?;

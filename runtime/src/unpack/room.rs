@@ -99,7 +99,7 @@ impl Room {
     /// That so much more is written: now and then it is looked whether there is room still.
     pub(crate) fn spend(&self, bytes: u64) -> Result<(), NoRoom> {
         let spend = |unseen: u64| unseen.checked_sub(bytes);
-        match self.unseen.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend) {
+        match self.unseen.try_update(Ordering::Relaxed, Ordering::Relaxed, spend) {
             Ok(_before) => Ok(()),
             Err(_spent) => self.look(None),
         }

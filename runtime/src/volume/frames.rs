@@ -11,6 +11,7 @@
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
+use digest_io::IoWrapper;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -121,8 +122,13 @@ impl Frame {
 }
 
 /// A hash of all names and metadata. Contents are verified chunk by chunk.
-#[derive(Default)]
-pub(super) struct TreeDigest(Sha256);
+pub(super) struct TreeDigest(IoWrapper<Sha256>);
+
+impl Default for TreeDigest {
+    fn default() -> Self {
+        Self(IoWrapper(Sha256::new()))
+    }
+}
 
 impl TreeDigest {
     pub(super) fn add(&mut self, entry: &Entry) -> io::Result<()> {
@@ -137,7 +143,7 @@ impl TreeDigest {
     }
 
     pub(super) fn finish(self) -> Hash {
-        self.0.finalize().into()
+        self.0.0.finalize().into()
     }
 }
 

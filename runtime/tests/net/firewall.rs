@@ -1,5 +1,6 @@
 //! Flushes rules over netlink, as a firewall reload does.
 
+use libc::NETLINK_NETFILTER;
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
@@ -10,7 +11,6 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
 /// Batches are addressed to the nftables subsystem by its number.
@@ -64,7 +64,7 @@ fn write_for(family: NetfilterProtoFamily, messages: Vec<NfTablesMessage>) {
         bytes.resize(start + whole.buffer_len().next_multiple_of(4), 0);
         whole.serialize(&mut bytes[start..]);
     }
-    let mut socket = Socket::new(NETLINK_NETFILTER).expect("a socket");
+    let socket = Socket::new(NETLINK_NETFILTER).expect("a socket");
     socket.bind_auto().expect("bound");
     socket.send_to(&bytes, &SocketAddr::new(0, 0), 0).expect("sent");
     for _ in 0..asked {

@@ -32,10 +32,10 @@ impl Secure {
     }
 
     fn with(
-        identity: CertifiedKey,
+        identity: CertifiedKey<KeyPair>,
         answer: impl Fn(&Request) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        let CertifiedKey { cert, key_pair: key } = identity;
+        let CertifiedKey { cert, signing_key: key } = identity;
         let dir = tempfile::tempdir().unwrap();
         let certificate = dir.path().join("ca.crt");
         std::fs::write(&certificate, cert.pem()).unwrap();
@@ -148,10 +148,10 @@ async fn a_self_signed_ca_certificate_must_be_listed_current_and_for_the_host() 
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(expires, 1, 1);
-        let key_pair = KeyPair::generate().unwrap();
-        let cert = params.self_signed(&key_pair).unwrap();
+        let signing_key = KeyPair::generate().unwrap();
+        let cert = params.self_signed(&signing_key).unwrap();
         let shelf = Shelf::of("latest", &Image::usual());
-        Secure::with(CertifiedKey { cert, key_pair }, move |request| shelf.answer(request))
+        Secure::with(CertifiedKey { cert, signing_key }, move |request| shelf.answer(request))
     };
     let good = start("127.0.0.1", 4000);
     Stage::new().pull_with(&good.name(), &good.options()).await.unwrap();

@@ -150,7 +150,7 @@ fn a_zero_byte_in_a_name_is_refused() {
         let tar = Tarball::new().pax(&[(key, b"a\0b")]).file("x", "").end();
         assert!(matches!(stage.flaw(&tar), Flaw::Zero), "{key}");
     }
-    for kind in [b'L', b'K'] {
+    for kind in *b"LK" {
         let tar = Tarball::new().raw(&head("long", kind), b"a\0../x\0").file("x", "").end();
         assert!(matches!(stage.flaw(&tar), Flaw::Zero));
     }

@@ -6,31 +6,16 @@ import shutil
 import sys
 from pathlib import Path
 
-from .cache import cached
 from .checks import Failure, run_main
 from .command import run
 from .debian import INSTALL_TIMEOUT, apt_install
 
 # Debian's names, and those of `uname -m`.
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
-CONDA_RUST = "1.94.0"
 
 
 def triple(architecture: str) -> str:
     return f"{MACHINES[architecture]}-unknown-linux-gnu"
-
-
-def _conda_rust() -> Path:
-    def install(prefix: Path) -> None:
-        if not shutil.which("micromamba"):
-            targets = " ".join(map(triple, MACHINES))
-            raise Failure(f"run `rustup target add {targets}`, or install micromamba")
-        names = ["rust", *(f"rust-std-{triple(architecture)}" for architecture in MACHINES)]
-        create = ["micromamba", "create", "--quiet", "--yes", "--no-deps", "-c", "conda-forge"]
-        packages = [f"{name}={CONDA_RUST}" for name in names]
-        run(*create, "--prefix", prefix, *packages, timeout=INSTALL_TIMEOUT)
-
-    return cached("rust", CONDA_RUST, install) / "bin"
 
 
 def cargo_environment(architecture: str) -> dict[str, str]:
@@ -47,7 +32,9 @@ def cargo_environment(architecture: str) -> dict[str, str]:
     variables |= {f"CC_{suffix}": compiler, f"CARGO_TARGET_{suffix.upper()}_LINKER": compiler}
     library = run("rustc", "--print", "target-libdir", "--target", target).stdout.strip()
     if not Path(library).is_dir():
-        variables["RUSTC"] = str(_conda_rust() / "rustc")
+        if not shutil.which("rustup"):
+            raise Failure(f"install Rust's standard library for {target}, or install rustup")
+        run("rustup", "target", "add", target, timeout=INSTALL_TIMEOUT)
     return variables
 
 

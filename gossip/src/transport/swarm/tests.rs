@@ -44,7 +44,9 @@ async fn until<T>(
     let search = async {
         loop {
             let (said, by, _) = select_all(all.iter_mut().map(|it| it.select_next_some())).await;
-            if let Some(it) = Some(said).filter(|_| by == whose).and_then(&found) {
+            if by == whose
+                && let Some(it) = found(said)
+            {
                 return it;
             }
         }
@@ -62,6 +64,7 @@ async fn listen(all: &mut [Swarm<Behaviour>], who: usize, at: Multiaddr) -> Mult
 }
 
 /// What becomes of a dial, as the one sees it that is dialed.
+#[expect(clippy::result_large_err, reason = "libp2p defines the error")]
 async fn dial(
     all: &mut [Swarm<Behaviour>],
     (from, to): (usize, usize),

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -90,7 +90,7 @@ fn parameters(name: &str, names: &Names) -> Result<CertificateParams, Failure> {
 }
 
 pub struct Authority {
-    certificate: Certificate,
+    params: CertificateParams,
     key: KeyPair,
 }
 
@@ -105,18 +105,22 @@ impl Authority {
         let mut params = parameters(name, names)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        Ok(Self { certificate: params.self_signed(&key)?, key })
+        Ok(Self { params, key })
+    }
+
+    fn issuer(&self) -> Issuer<'_, &KeyPair> {
+        Issuer::from_params(&self.params, &self.key)
     }
 
     /// Returns the certificate and the key as PEM.
     pub fn generate(names: &Names) -> Result<[String; 2], Failure> {
         // Clients that trust several find each by its subject.
-        let Self { certificate, key } = Self::new(
+        let Self { params, key } = Self::new(
             &format!("Starling {:016x}", rand::random::<u64>()),
             names,
             KeyPair::generate()?,
         )?;
-        Ok([certificate.pem(), key.serialize_pem()])
+        Ok([params.self_signed(&key)?.pem(), key.serialize_pem()])
     }
 
     /// `pem` holds the certificate and the key.
@@ -129,14 +133,14 @@ impl Authority {
     pub fn issue(&self, names: &Names) -> Result<String, Failure> {
         let (mut params, key) = (parameters("Starling listener", names)?, KeyPair::generate()?);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        Ok(params.signed_by(&key, &self.certificate, &self.key)?.pem() + &key.serialize_pem())
+        Ok(params.signed_by(&key, &self.issuer())?.pem() + &key.serialize_pem())
     }
 
     /// The certificate that makes another authority subordinate to this one, as PEM.
     pub fn cross_sign(&self, other: &Self) -> Result<String, Failure> {
-        let mut params = other.certificate.params().clone();
+        let mut params = other.params.clone();
         // The default derives from the key, and Firefox refuses two certificates with one number.
         params.serial_number = Some(rand::random::<u64>().into());
-        Ok(params.signed_by(&other.key, &self.certificate, &self.key)?.pem())
+        Ok(params.signed_by(&other.key, &self.issuer())?.pem())
     }
 }

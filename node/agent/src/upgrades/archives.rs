@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
+use digest_io::IoWrapper;
 use futures::{StreamExt as _, TryStreamExt as _};
 use gossip_core::resources::show_bytes;
 use http_body_util::BodyExt as _;
@@ -47,8 +48,8 @@ pub(super) fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
 pub(super) async fn verify(path: &Path, sha256: &str) -> io::Result<()> {
     let mut file = File::open(path).await?.into_std().await;
     let hash = move || {
-        let mut hash = Sha256::new();
-        io::copy(&mut file, &mut hash).map(|_| data_encoding::HEXLOWER.encode(&hash.finalize()))
+        let mut hash = IoWrapper(Sha256::new());
+        io::copy(&mut file, &mut hash).map(|_| data_encoding::HEXLOWER.encode(&hash.0.finalize()))
     };
     if blocking(hash).await.is_ok_and(|hash| hash == sha256) {
         return Ok(());

@@ -221,7 +221,7 @@ impl Scheduler {
         // A service's copy makes way by itself, and where there must never be two the last one is
         // waited for; another batch's was for a job that is none any more.
         let is_any = job_status::is_service(cx.cluster, &newest) || waits || is_leased;
-        let only = Some(&newest).filter(|_| !is_any);
+        let only = (!is_any).then_some(&newest);
         let counts = counted_on(cx.view(self), job);
         let runs = |slot: &SlotId| {
             feasibility::best_runnable(

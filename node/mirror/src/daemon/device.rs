@@ -10,11 +10,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite,
-    Request, Session, SessionACL, WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
+    InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
+    ReplyWrite, Request, Session, SessionACL, WriteFlags,
 };
-use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, StatxFlags, openat, statx};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, openat, statx};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsmount, fsopen,
 };
@@ -189,11 +189,11 @@ impl<B: Blocks> Filesystem for Device<B> {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
-        if mode.cast_unsigned() & zeroing.bits() == 0 {
+        let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
+        if !mode.intersects(zeroing) {
             return reply.error(Errno::EOPNOTSUPP);
         }
         self.last_written.fetch_max(handle.0, Ordering::SeqCst);
@@ -252,7 +252,7 @@ mod tests {
         let (first, second) = (first?, second?);
         first.write_all_at(b"row", 0)?;
         assert!(first.sync_all().is_err() && second.sync_all().is_ok());
-        rustix::fs::fallocate(&second, FallocateFlags::ZERO_RANGE, 0, 4096)?;
+        rustix::fs::fallocate(&second, rustix::fs::FallocateFlags::ZERO_RANGE, 0, 4096)?;
         assert!(first.sync_all().is_err() && second.sync_all().is_err());
         Ok(())
     }

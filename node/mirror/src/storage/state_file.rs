@@ -166,7 +166,7 @@ mod tests {
     ) -> io::Result<Stored> {
         block_on(async {
             let directory = System::directory(path)?;
-            let image = Some(directory.open(IMAGE).await?).filter(|_| has_image);
+            let image = has_image.then_some(directory.open(IMAGE).await?);
             let (mut file, header, stored) =
                 StateFile::open(&directory, node, image.as_ref()).await?;
             file.save(header, next.as_ref().unwrap_or(&stored)).await.map(|()| stored)

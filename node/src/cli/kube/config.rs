@@ -77,7 +77,7 @@ async fn floating_address(
         builds.insert(detail.commit);
     }
     // During an upgrade, a released agent may hold the address.
-    Ok(Some(address).filter(|_| builds.len() == 1))
+    Ok((builds.len() == 1).then_some(address))
 }
 
 pub(crate) async fn run(

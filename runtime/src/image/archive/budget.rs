@@ -48,7 +48,7 @@ impl Share {
     /// If others have it.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), ImageError> {
         let rest = |free: usize| free.checked_sub(bytes);
-        let taken = self.budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let taken = self.budget.0.try_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         taken.map_err(|_free| ImageError::Busy)?;
         self.bytes += bytes;
         Ok(())

@@ -17,11 +17,11 @@ mod ruleset;
 mod trace;
 mod xtables;
 
+use libc::NETLINK_NETFILTER;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::nftables::{
     InetHookNumber, NfTablesMessage, RuleAttribute, RuleMessage,
 };
-use netlink_sys::protocols::NETLINK_NETFILTER;
 
 pub use self::input::{InputRules, PortAccess};
 use self::ruleset::{BaseChain, OWN_PREFIX};

@@ -269,7 +269,7 @@ fn read_index(recipe: &File) -> io::Result<(Vec<Mark>, u64)> {
     let mut index = vec![0; packed as usize];
     recipe.read_exact_at(&mut index, offset)?;
     let index = Decompressor::new()?.decompress(&index, raw as usize)?;
-    let marks = index.chunks_exact(MARK_BYTES).map(|mark| {
+    let marks = index.as_chunks::<MARK_BYTES>().0.iter().map(|mark| {
         let (archive, rest) = number::<8>(mark);
         let (offset, rest) = number::<8>(rest);
         let (packed, rest) = number::<4>(rest);

@@ -82,8 +82,10 @@ fn load_pem(data: &Path) -> io::Result<String> {
     ]
     .map(str::to_owned);
     let made = rcgen::generate_simple_self_signed(names).map_err(io::Error::other)?;
-    let (pem, mut file) =
-        (made.cert.pem() + &made.key_pair.serialize_pem(), tempfile::NamedTempFile::new_in(data)?);
+    let (pem, mut file) = (
+        made.cert.pem() + &made.signing_key.serialize_pem(),
+        tempfile::NamedTempFile::new_in(data)?,
+    );
     file.write_all(pem.as_bytes())?;
     file.as_file().sync_all()?;
     file.persist(data.join(PEM_FILE))?;

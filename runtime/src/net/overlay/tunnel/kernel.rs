@@ -5,6 +5,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 
+use libc::NETLINK_GENERIC;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NetlinkDeserializable as _, NetlinkHeader};
 use netlink_packet_generic::GenlMessage;
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
@@ -16,7 +17,6 @@ use netlink_packet_wireguard::{
     WireguardCmd, WireguardDeviceFlags, WireguardMessage, WireguardPeer,
     WireguardPeerAttribute as Attribute, WireguardPeerFlags,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::TunnelPeer;
 use crate::net::Subnet;

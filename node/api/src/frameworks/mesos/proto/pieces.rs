@@ -58,8 +58,7 @@ fn split<'a>(text: &'a [u8], list_of: impl Fn(Outline<'a>) -> Option<&'a RawValu
     let split = || {
         let list = list_of(serde_json::from_slice(text).ok()?)?.get();
         let count = serde_json::from_str::<Vec<serde::de::IgnoredAny>>(list).ok()?.len();
-        let list =
-            Some(list).filter(|_| count <= 2 * crate::frameworks::mesos::calls::TASKS_MAX)?;
+        let list = (count <= 2 * crate::frameworks::mesos::calls::TASKS_MAX).then_some(list)?;
         let pieces: Vec<&RawValue> = serde_json::from_str(list).ok()?;
         let start = list.as_ptr().addr() - text.as_ptr().addr();
         let rest = [&text[..start], b"[]", &text[start + list.len()..]].concat();
