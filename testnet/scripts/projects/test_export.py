@@ -34,6 +34,10 @@ def test_docker_starts_an_exported_project_with_its_data(cluster):
         export = ["compose", "export", f"../exported{copies}"]
         assert project.error(*export)["code"] == "cannot_export"
         project.compose("stop" if copies == 1 else "down")
+        renamed = {**app, "volumes": [mount.replace("./data", "./other") for mount in MOUNTS]}
+        project.define({"app": renamed}, volumes={"named": None}, secrets=secrets)
+        assert project.error(*export)["code"] == "cannot_export"
+        project.define({"app": app}, volumes={"named": None}, secrets=secrets)
         project.cli(*export)
         assert project.error(*export)["code"] == "cannot_export"
         project.files.rename(project.files.with_name(f"gone{copies}"))
