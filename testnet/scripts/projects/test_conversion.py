@@ -93,6 +93,19 @@ def test_converting_back_keeps_the_checkout_in_place(cluster):
     assert list((project.files / ".git").iterdir()) == []
 
 
+def test_a_linked_directory_converts_there_and_back(cluster):
+    project = home_project(cluster, "linked")
+    project.write({"../linked-disk/rows": "seed\n"})
+    (project.files / "data").symlink_to("../linked-disk")
+    project.define({"app": service(volumes=["./data:/data"])})
+    project.up()
+    project.up("--copies=2")
+    assert not (project.files / "data/rows").exists()
+    append(project, "app", ["/data/rows"], "replicated")
+    project.up("--copies=1")
+    assert (project.files / "../linked-disk/rows").read_text().split() == ["seed", "replicated"]
+
+
 def test_a_project_outdates_only_what_it_has_copied(cluster):
     wiki, site = (home_project(cluster, name) for name in ("wiki", "site"))
     wiki.write({"data/page": "page"})

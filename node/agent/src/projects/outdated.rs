@@ -44,12 +44,17 @@ fn move_data(
     if is_read || ["Dockerfile", "Containerfile"].iter().any(|file| real.join(file).exists()) {
         return Err(io::Error::other("`up` reads files from it"));
     }
+    // Converting back needs the link's target.
+    let is_link = path.is_symlink();
+    if is_link && real.is_file() {
+        return Err(io::Error::other("it is a symbolic link"));
+    }
     let tracked = commit(&real)?.unwrap_or_default();
     let note = format!(
         "The live data of this directory is in the Starling volume {volume}.\n\
          Save it with `starling backup` or `starling volume export {volume}`.\n"
     );
-    let is_kept = |inner: &str| tracked.has(&above.join(inner));
+    let is_kept = |inner: &str| (is_link && name == inner) || tracked.has(&above.join(inner));
     let aside = outdated::set_aside(parent, &name.to_string_lossy(), is_kept, &note)?;
     Ok(aside.map(|aside| above.join(aside)))
 }

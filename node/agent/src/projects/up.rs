@@ -119,7 +119,7 @@ impl Projects {
         };
         let paths = Vec::from_iter(recorded.inside().filter(|part| part.starts_with(FILES)));
         if view.layout.is_empty() && !paths.is_empty() && !request.is_imported {
-            warnings.push(format!("the volume {volume} was removed, so the services start on the older originals; `starling backup restore --volume {volume}` brings it back"));
+            warnings.push(format!("the volume {volume} was removed, so the services start on the checkout and any outdated volumes, without the files in .starling.old; `starling backup restore --volume {volume}` brings it back"));
         } else if request.parts.iter().any(|(part, wanted)| {
             wanted.is_inside && part.starts_with(FILES) && !view.layout.has(part)
         }) && let Some(unused) = paths.iter().find(|part| !is_used(part))
