@@ -19,12 +19,13 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use rustix::fs::{FileType, OFlags, Stat};
 use serde::{Deserialize, Serialize};
 
 pub use self::apply::{Report, apply};
 pub use self::checkout::{Checkout, Commit};
+pub use self::deletion::TRASH_DAYS;
 pub use self::list::reencode_list;
 use self::list::{Action, Edit, Edits};
 pub use self::scan::Scan;
@@ -90,12 +91,17 @@ impl Version {
     }
 }
 
-fn hash(mut content: impl Read) -> io::Result<u64> {
-    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; 64 << 10]);
+fn digest(mut context: Context, mut content: impl Read) -> io::Result<Digest> {
+    let mut buffer = vec![0; 64 << 10];
     while let length @ 1.. = content.read(&mut buffer)? {
         context.update(&buffer[..length]);
     }
-    Ok(u64::from_be_bytes(context.finish().as_ref().first_chunk().copied().unwrap_or_default()))
+    Ok(context.finish())
+}
+
+fn hash(content: impl Read) -> io::Result<u64> {
+    let digest = digest(Context::new(&SHA256), content)?;
+    Ok(u64::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default()))
 }
 
 fn now_ms() -> i64 {
@@ -132,9 +138,9 @@ struct Delivered {
     /// The ids of checkouts that have had this version, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     holders: Vec<u32>,
-    /// The time of a Git commit that has the file.
+    /// A Git commit that has the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    committed: Option<i64>,
+    committed: Option<u64>,
     /// Its only holder has deleted it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_deleted: bool,
@@ -146,7 +152,7 @@ impl Delivered {
         Self { version, at, former, may_be_data, is_compared, holders, committed, is_deleted }
     }
 
-    fn add_holder(&mut self, checkout: Option<u32>, committed: Option<i64>) {
+    fn add_holder(&mut self, checkout: Option<u32>, committed: Option<u64>) {
         let others = self.holders.iter().copied().filter(|other| Some(*other) != checkout);
         self.holders = checkout.into_iter().chain(others).take(HOLDERS_MAX).collect();
         self.committed = committed;

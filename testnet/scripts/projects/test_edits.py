@@ -100,16 +100,56 @@ def git(project, *args):
 
 def test_tracked_files_remain_the_source_after_a_conversion(cluster):
     project = checkout(home_project(cluster, "tracked"))
+    project.write({"conf/db": "seed\n"})
     for command in (["init"], ["add", "conf", "compose.yaml"], ["commit", "-m", "first"]):
         git(project, *command)
     project.up()
-    append(project, "app", ["/conf/cache"], "task")
+    append(project, "app", ["/conf/cache", "/conf/db"], "task")
     project.up("--copies=2")
-    assert git(project, "status", "--porcelain").splitlines() == ["?? conf/MOVED-BY-STARLING.txt"]
+    assert git(project, "status", "--porcelain").split() == [
+        *("M", "conf/db"),
+        *("??", "conf/MOVED-BY-STARLING.txt"),
+    ]
 
-    git(project, "rm", "conf/b")
+    git(project, "rm", "-f", "conf/b", "conf/db")
     project.up()
-    assert project.sh("app", "ls /conf; ls /data").split() == ["a", "cache", "rows"]
+    assert project.sh("app", "ls /conf; ls /data").split() == ["a", "cache", "db", "rows"]
+
+
+def test_a_clone_deletes_only_what_its_own_history_has_deleted(cluster):
+    home, clone = checkout(home_project(cluster, "branches")), remote_project(cluster, "branches")
+    for command in (["init"], ["add", "."], ["commit", "-m", "first"], ["branch", "side"]):
+        git(home, *command)
+    home.write({"conf/new": "new"})
+    for command in (["add", "."], ["commit", "-m", "second"], ["tag", "second"]):
+        git(home, *command)
+    home.up("--copies=2")
+
+    shutil.copytree(home.files, clone.files, dirs_exist_ok=True)
+    for start, live in (("side", ["a", "b", "new"]), ("second", ["a", "b"])):
+        git(clone, "checkout", "--detach", start)
+        git(clone, "rm", "--ignore-unmatch", "conf/new")
+        git(clone, "commit", "--allow-empty", "-m", "third")
+        clone.up()
+        assert home.sh("app", "ls /conf").split() == live
+
+
+def test_deleted_files_can_be_fetched(cluster):
+    project = checkout(home_project(cluster, "tidied"))
+    project.write({"conf/photo": "photo"})
+    # The data moves although the first `up` fails.
+    project.define({**SERVICES, "bad": service(command=["/missing"], volumes=["./conf:/conf"])})
+    project.error("compose", "up", "-d", "--wait", "--copies=2")
+    project.define(SERVICES)
+    for name in ("photo", "b"):
+        (project.files / "conf" / name).unlink()
+        project.up("--remove-orphans")
+    assert project.sh("app", "ls /conf").split() == ["a"]
+
+    project.cli("volume", "export", "tidied.starling", "-o", "saved.tar")
+    run("tar", "-C", project.files, "-xf", project.files / "saved.tar", "deleted")
+    saved = sorted(project.files.glob("deleted/*/files/conf/*"))
+    assert [file.read_text() for file in saved] == ["photo", "first"]
 
 
 def test_files_of_a_stopped_service_can_be_changed(cluster):

@@ -235,8 +235,8 @@ async fn perform(
     match operation.clone() {
         Operation::Export(path) => return Ok(manager.export_path(root, path)),
         Operation::Read(path) => {
+            let complaint = Complaint::new("bad_file", format!("cannot read the live file {path}"));
             let content = blocking(move || read(root.as_fd(), &path)).await.map_err(|error| {
-                let complaint = Complaint::new("bad_file", "cannot read the live file");
                 ServiceError::invalid(complaint.because(error).hint("use `starling compose cp`"))
             })?;
             return Ok(futures::stream::iter([Ok(content.into())]).boxed());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use gossip_core::container::normalize_path;
-use runtime::volume::edits::{Checkout, History, Report, Scan};
+use runtime::volume::edits::{Checkout, History, Report, Scan, TRASH_DAYS};
 use starling_agent::host::checkout;
 use starling_api::file::compose::Stack;
 use starling_api::file::storage::{Reservation, volume_name};
@@ -38,6 +38,7 @@ pub(super) fn absolute_path(text: &str) -> std::io::Result<PathBuf> {
 type Mounts = BTreeMap<String, PathBuf>;
 
 struct Delivery {
+    volume: String,
     route: String,
     mounts: Mounts,
     scan: Arc<Scan>,
@@ -158,13 +159,19 @@ pub(super) async fn deliver(
                 .post(&format!("{}/volume", deployment.route), &wanted, Patience::Unlimited)
                 .await?;
         }
-        all.extend((!scan.is_empty()).then(|| Delivery { route, mounts, scan: scan.into() }));
+        let volume = gossip_core::spec::reference(&deployment.view.summary.namespace, volume);
+        all.extend((!scan.is_empty()).then(|| Delivery {
+            volume,
+            route,
+            mounts,
+            scan: scan.into(),
+        }));
     }
     for delivery in &all {
         delivery.send(true, client).await?;
     }
     for delivery in &all {
-        let Report { written, replaced, differing, deleted, kept, .. } =
+        let Report { written, replaced, differing, deleted, trash, kept, .. } =
             delivery.send(false, client).await?;
         if written > 0 {
             out.note(&format!("changed files delivered: {written}"));
@@ -175,6 +182,10 @@ pub(super) async fn deliver(
         if !deleted.is_empty() {
             out.note(&format!("deleted: {}", delivery.names(&deleted)));
         }
+        if let Some(trash) = trash {
+            let volume = &delivery.volume;
+            out.note(&format!("for {TRASH_DAYS} days, `starling volume export {volume} | tar -x {trash}` fetches them"));
+        }
         if !differing.is_empty() {
             out.warn(&format!(
                 "warning: the live files differ from {}, and stay; --overwrite PATH replaces them",
@@ -182,7 +193,7 @@ pub(super) async fn deliver(
             ));
         }
         if !kept.is_empty() {
-            out.warn(&format!("warning: the running project still has {}, from a task or another checkout; `starling compose exec` deletes it", delivery.names(&kept)));
+            out.warn(&format!("warning: the running project still has {}, which this checkout lacks; that may be the only copy of a task's data. If it is not, delete it with `starling compose exec`", delivery.names(&kept)));
         }
     }
     Ok(())

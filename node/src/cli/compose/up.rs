@@ -255,23 +255,38 @@ pub(super) async fn start(
     if !moves.is_empty() && !deployment.view.jobs.is_empty() {
         out.note("copying the project's data; the services that use it stop meanwhile");
     }
-    let exit = send(
+    let sent = send(
         deployment,
         &request,
         |report| report.done.map_or(Ok(()), |done| say(&report.name, report.job, done, out)),
         client,
         out,
     )
-    .await?;
-    // The history of moved files starts again, and must know that this checkout has them.
+    .await;
+    // The data may have moved although a service has failed.
+    let recorded = record_moved_files(&moves, args, deployment, client, out).await;
+    sent.and_then(|exit| recorded.map(|()| exit))
+}
+
+/// The history of moved files starts again, and must know that this checkout has them.
+async fn record_moved_files(
+    moves: &[Move],
+    args: &UpArgs,
+    deployment: &mut Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<(), Failed> {
     let is_seed = |step: &Move| matches!(step.original, Original::Volume(_));
-    if moves.iter().any(|step| step.part.starts_with(FILES) && (step.is_inward || is_seed(step))) {
-        deployment.refresh(client).await?;
+    let has_history =
+        |step: &&Move| step.part.starts_with(FILES) && (step.is_inward || is_seed(step));
+    let Some(step) = moves.iter().find(has_history) else { return Ok(()) };
+    deployment.refresh(client).await?;
+    if deployment.view.layout.has(&step.part) == step.is_inward {
         let mut stack = deployment.translate(Renew::Nothing, client).await?.stack;
         args.adjust(&mut stack)?;
         edits::deliver(&EditArgs::default(), deployment, &stack, client, out).await?;
     }
-    Ok(exit)
+    Ok(())
 }
 
 /// The agent does the same for the host's own daemon.
@@ -331,7 +346,7 @@ pub(super) fn warn(
     };
     let replicated = paths(|how| matches!(how, LocalUse::Replicated { .. }));
     if !replicated.is_empty() {
-        out.note(&format!("note: the live data of {replicated} is in the volume {}; `starling compose cp` and `exec` reach it", volume_name(&deployment.view.summary.name)));
+        out.note(&format!("note: the live data of {replicated} is in the volume {}; `starling compose cp` and `exec` reach it, and edits and deletions in this checkout are delivered to it", volume_name(&deployment.view.summary.name)));
     }
     let note = |mount: &LocalMount| match &mount.how {
         LocalUse::Seeded(volume) if *is_at_home => Some(format!(

@@ -16,8 +16,6 @@ use crate::volume::subtree::{self, Staging};
 use crate::volume::{ownership, tree};
 
 const LINK_BYTES_MAX: u64 = 4096;
-/// It has the files of the last deletion.
-const TRASH: &str = "deleted";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,6 +28,8 @@ pub struct Report {
     /// It is not known which side has changed these.
     pub differing: Vec<String>,
     pub deleted: Vec<String>,
+    /// The directory of the volume that has the deleted files, unless tasks would see them there.
+    pub trash: Option<String>,
     /// The checkout lacks these, but they stay.
     pub kept: Vec<String>,
 }
@@ -157,8 +157,9 @@ pub fn apply(
                 Target { root, path, has_new_mode, is_mounted: edits.mounts.contains(path) };
             target.write(edit, (&staged, &name)).map_err(|error| at(path, error))?;
         }
-        let trash = join(if prefix.is_empty() { Staging::NAME } else { "" }, TRASH);
+        let trash = join(if prefix.is_empty() { Staging::NAME } else { "" }, deletion::TRASH);
         deletion::delete(root, history, &edits, &trash, &mut report)?;
+        report.trash.take_if(|_| prefix.is_empty());
         rustix::fs::syncfs(&staged)?;
         record(history, edits);
     }

@@ -4,9 +4,13 @@
 //! that Git does not track.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::Delivered;
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
+
+use super::{Delivered, digest};
 
 /// The directory from which a delivery comes.
 #[derive(Clone, Debug, Default)]
@@ -22,16 +26,38 @@ pub struct Checkout {
 /// What Git's `HEAD` has at or below one path.
 #[derive(Clone, Debug, Default)]
 pub struct Commit {
-    /// In seconds.
-    pub time: i64,
-    pub files: BTreeSet<PathBuf>,
+    /// The first 64 bits of its id.
+    pub id: u64,
+    /// The same for it and its recent ancestors.
+    pub ancestors: BTreeSet<u64>,
+    /// The object id of each file.
+    pub files: BTreeMap<PathBuf, String>,
 }
 
 impl Commit {
     /// Whether it has this file, or a file in this directory.
     pub fn has(&self, path: &Path) -> bool {
-        self.files.range(path.to_owned()..).next().is_some_and(|file| file.starts_with(path))
+        self.files.range(path.to_owned()..).next().is_some_and(|(file, _)| file.starts_with(path))
     }
+
+    fn is_modified(&self, path: &Path) -> bool {
+        let is_sha256 = |id: &str| id.len() == 2 * SHA256.output_len;
+        self.files
+            .get(path)
+            .is_some_and(|id| !blob_id(path, is_sha256(id)).is_ok_and(|own| own == *id))
+    }
+}
+
+/// Git's id of a file or a link. `git diff` would run the repository's filters.
+pub(super) fn blob_id(path: &Path, is_sha256: bool) -> io::Result<String> {
+    let found = path.symlink_metadata()?;
+    let content: Box<dyn Read> = match found.file_type() {
+        kind if kind.is_file() => Box::new(File::open(path)?),
+        _ => Box::new(io::Cursor::new(path.read_link()?.into_os_string().into_encoded_bytes())),
+    };
+    let mut context = Context::new(if is_sha256 { &SHA256 } else { &SHA1_FOR_LEGACY_USE_ONLY });
+    context.update(format!("blob {}\0", found.len()).as_bytes());
+    Ok(data_encoding::HEXLOWER.encode(digest(context, content)?.as_ref()))
 }
 
 /// One mounted path of a checkout.
@@ -48,25 +74,35 @@ impl Checkout {
 }
 
 impl Mounted<'_> {
-    pub(super) fn committed(self, source: &Path) -> Option<i64> {
-        self.commit.filter(|commit| commit.has(source)).map(|commit| commit.time)
+    /// The commit that has the file. It must have the same content if a task may have written that.
+    pub(super) fn committed(self, old: Option<&Delivered>, source: &Path) -> Option<u64> {
+        let may_be_data = old.is_some_and(|old| old.may_be_data && !old.is_deleted);
+        let commit = self.commit.filter(|commit| commit.has(source))?;
+        (!may_be_data || !commit.is_modified(source)).then_some(commit.id)
     }
 
     pub(super) fn holds(self, old: &Delivered) -> bool {
         self.id.is_some_and(|id| old.holders.contains(&id))
     }
 
-    /// Whether the record of a file that it has would not let it delete that later. Clones of one
-    /// repository need no entry each.
-    pub(super) fn is_unrecorded(self, old: &Delivered, source: &Path) -> bool {
-        let is_tracked = self.committed(source).is_some();
-        is_tracked != old.committed.is_some()
-            || (!is_tracked && !old.may_be_data && self.id.is_some() && !self.holds(old))
+    fn descends_from(self, id: u64) -> bool {
+        self.commit.is_some_and(|commit| commit.ancestors.contains(&id))
     }
 
-    /// For a file that it lacks. One that may be a task's data counts only if Git tracks it.
+    /// Whether the record of a file that it has would not let it delete that later. Clones of one
+    /// repository need no entry each.
+    pub(super) fn is_unrecorded(self, old: &Delivered, committed: Option<u64>) -> bool {
+        match (old.committed, committed) {
+            (None, None) => !old.may_be_data && self.id.is_some() && !self.holds(old),
+            (Some(known), Some(_)) => !self.descends_from(known),
+            _ => true,
+        }
+    }
+
+    /// For a file that it lacks. One that may be a task's data counts only if Git has its content.
     pub(super) fn has_deleted(self, old: &Delivered, source: &Path) -> bool {
-        let Some(since) = old.committed else { return self.holds(old) && !old.may_be_data };
-        self.holds(old) || self.commit.is_some_and(|own| own.time > since || own.has(source))
+        let Some(known) = old.committed else { return self.holds(old) && !old.may_be_data };
+        self.holds(old)
+            || (self.descends_from(known) && self.commit.is_some_and(|own| !own.has(source)))
     }
 }

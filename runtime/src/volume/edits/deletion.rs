@@ -7,11 +7,27 @@ use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use super::apply::{Live, Report, exists};
-use super::{Edits, History, is_within, join};
+use super::{Edits, History, is_within, join, now_ms};
 use crate::volume::subtree::{self, split};
 use crate::volume::tree;
 
-/// Moves the files into `trash`, which loses its earlier content.
+/// It has a directory for each deletion, named by its time in milliseconds.
+pub(super) const TRASH: &str = "deleted";
+pub const TRASH_DAYS: i64 = 30;
+
+/// Removes the deletions that are too old, and returns the path for a new one.
+fn rotate(root: BorrowedFd<'_>, trash: &str) -> io::Result<String> {
+    let names = subtree::open(root, trash)?.map(|directory| tree::names(directory.as_fd()));
+    let names = names.transpose()?.into_iter().flatten().flat_map(String::from_utf8);
+    let (times, now) = (BTreeSet::<i64>::from_iter(names.flat_map(|name| name.parse())), now_ms());
+    for time in times.range(..now - TRASH_DAYS * 86_400_000) {
+        subtree::remove(root, &join(trash, &time.to_string()))?;
+    }
+    let unused = (now..).find(|time| !times.contains(time)).unwrap_or(now);
+    Ok(join(trash, &unused.to_string()))
+}
+
+/// Moves the files into a new directory of `trash`.
 pub(super) fn delete(
     root: BorrowedFd<'_>,
     history: &mut History,
@@ -24,10 +40,8 @@ pub(super) fn delete(
         if !exists(root, top) {
             gone.insert(top.as_str());
         } else if is_as_delivered(root, history, edits, top)? {
-            if report.deleted.is_empty() {
-                subtree::remove(root, trash)?;
-            }
-            subtree::rename(root, top, &join(trash, top))?;
+            let directory = report.trash.take().map_or_else(|| rotate(root, trash), Ok)?;
+            subtree::rename(root, top, &join(report.trash.insert(directory), top))?;
             report.deleted.extend((report.deleted.len() < Report::NAMES_MAX).then(|| top.clone()));
             gone.insert(top);
         } else if report.kept.len() < Report::NAMES_MAX {

@@ -29,9 +29,9 @@ pub(super) struct Edits {
     /// The paths that the checkout has deleted.
     #[serde(default, deserialize_with = "paths")]
     pub(super) removed: BTreeSet<String>,
-    /// The unchanged files whose records get this checkout as a holder, each with the time of its commit.
+    /// The unchanged files whose records get this checkout as a holder, each with its commit.
     #[serde(default, deserialize_with = "files")]
-    pub(super) held: BTreeMap<String, Option<i64>>,
+    pub(super) held: BTreeMap<String, Option<u64>>,
     pub(super) checkout: Option<u32>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Edit {
     pub(super) owner: (u32, u32),
     pub(super) action: Action,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) committed: Option<i64>,
+    pub(super) committed: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

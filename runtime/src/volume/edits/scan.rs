@@ -190,8 +190,9 @@ impl Scan {
                 if old.version.content() == version.content()
                     && is_executable(old.version) == is_executable(version) =>
             {
-                if own.is_unrecorded(old, source) {
-                    self.edits.held.insert(path.to_owned(), own.committed(source));
+                let committed = own.committed(Some(old), source);
+                if own.is_unrecorded(old, committed) {
+                    self.edits.held.insert(path.to_owned(), committed);
                 }
                 None
             }
@@ -209,7 +210,7 @@ impl Scan {
             _ => Some(Action::Write),
         };
         if let Some(action) = action {
-            let (owner, committed) = ((stat.st_uid, stat.st_gid), own.committed(source));
+            let (owner, committed) = ((stat.st_uid, stat.st_gid), own.committed(old, source));
             self.edits.files.insert(path.to_owned(), Edit { version, owner, action, committed });
             self.sources.insert(path.to_owned(), source.to_owned());
         }

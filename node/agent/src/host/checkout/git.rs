@@ -8,6 +8,8 @@ use std::process::{Command, Stdio};
 
 use runtime::volume::edits::Commit;
 
+const ANCESTORS_MAX: &str = "10000";
+
 /// The top directory of the repository that has this path.
 pub(super) fn top(path: &Path) -> Option<PathBuf> {
     let real = path.canonicalize().ok()?;
@@ -42,12 +44,18 @@ pub fn commit(path: &Path) -> io::Result<Option<Commit>> {
         Some((parent, name)) => (parent, name.to_string_lossy()),
         None => (path, ".".into()),
     };
-    let head =
-        run(directory, &["rev-list", "-1", "--timestamp", "--ignore-missing", "HEAD", "--"])?;
-    let Some((time, id)) = head.trim().split_once(' ') else { return Ok(None) };
-    let names = run(directory, &["ls-tree", "-r", "-z", "--name-only", id, "--", &name])?;
+    let ids = run(directory, &["rev-list", "-n", ANCESTORS_MAX, "--ignore-missing", "HEAD", "--"])?;
+    let Some(head) = ids.lines().next() else { return Ok(None) };
+    let prefix = |id: &str| u64::from_str_radix(&format!("{id:.16}"), 16).map_err(io::Error::other);
+    let entries = run(directory, &["ls-tree", "-r", "-z", head, "--", &name])?;
+    // An entry is `MODE TYPE ID`, a tab and the path.
+    let file = |entry: &str| {
+        let (object, name) = entry.split_once('\t')?;
+        Some((directory.join(name), object.rsplit(' ').next()?.to_owned()))
+    };
     Ok(Some(Commit {
-        time: time.parse().map_err(io::Error::other)?,
-        files: names.split_terminator('\0').map(|name| directory.join(name)).collect(),
+        id: prefix(head)?,
+        ancestors: ids.lines().map(prefix).collect::<Result<_, _>>()?,
+        files: entries.split_terminator('\0').filter_map(file).collect(),
     }))
 }

@@ -18,11 +18,14 @@ impl Setup {
         files.iter().copied().filter(is_live).collect()
     }
 
-    /// Makes `source` a clone with these tracked files.
-    fn clone_to(&mut self, source: &str, time: i64, files: &[&str]) -> io::Result<()> {
+    /// Makes `source` a clone with these tracked files. `HEAD` is the first of its `commits`.
+    fn clone_to(&mut self, source: &str, commits: &[u64], files: &[&str]) -> io::Result<()> {
         files.iter().try_for_each(|name| self.write(&format!("{source}/{name}"), name))?;
-        let files = files.iter().map(|name| self.path(source).join(name)).collect();
-        self.commits.insert(self.path(source), Commit { time, files });
+        let paths = files.iter().map(|name| self.path(source).join(name));
+        let files = paths.map(|path| checkout::blob_id(&path, false).map(|id| (path, id)));
+        let (ancestors, files) =
+            (commits.iter().copied().collect(), files.collect::<Result<_, _>>()?);
+        self.commits.insert(self.path(source), Commit { id: commits[0], ancestors, files });
         Ok(())
     }
 }
@@ -41,7 +44,24 @@ fn only_what_no_task_changed_is_deleted() -> io::Result<()> {
     assert_eq!(report.kept, ["files/changed", "files/used"]);
     assert_eq!(setup.live(&files), ["stays", "changed", "used/a"]);
     assert_eq!(setup.deliver("checkout")?.deleted, [""; 0]);
-    assert_eq!(setup.read("volume/deleted/files/whole/a/b").as_deref(), Some("whole/a/b"));
+    Ok(())
+}
+
+#[test]
+fn deleted_files_outlast_later_deletions_until_they_expire() -> io::Result<()> {
+    let mut setup = Setup::with(&["stays", "whole/a", "b"])?;
+    let [recent, expired] = [-1, 1]
+        .map(|more| format!("volume/deleted/{}/x", now_ms() - (TRASH_DAYS + more) * 86_400_000));
+    [&recent, &expired].into_iter().try_for_each(|path| setup.write(path, ""))?;
+    let mut saved = Vec::new();
+    for (name, file) in [("whole", "whole/a"), ("b", "b")] {
+        setup.remove(&format!("checkout/{name}"))?;
+        saved.push((setup.deliver("checkout")?.trash.unwrap_or_default(), file));
+    }
+    for (trash, file) in saved {
+        assert_eq!(setup.read(&format!("volume/{trash}/files/{file}")).as_deref(), Some(file));
+    }
+    assert!(setup.path(&recent).exists() && !setup.path(&expired).exists());
     Ok(())
 }
 
@@ -75,14 +95,23 @@ fn an_untouched_checkout_does_not_undo_a_deletion() -> io::Result<()> {
 }
 
 #[test]
-fn a_clone_deletes_only_what_a_later_commit_lacks() -> io::Result<()> {
+fn a_clone_deletes_only_what_a_descendant_commit_lacks() -> io::Result<()> {
     let files = ["a", "sub/tracked", "untracked"];
     let mut setup = Setup::new()?;
-    setup.clone_to("checkout", 2, &files[..2])?;
+    setup.clone_to("checkout", &[2, 1], &files[..2])?;
     setup.write("checkout/untracked", "")?;
     setup.deliver("checkout")?;
-    for (clone, time, live) in [("old", 1, &files[..]), ("new", 3, &["a", "untracked"])] {
-        setup.clone_to(clone, time, &["a"])?;
+    setup.clone_to("sparse", &[2, 1], &files[..2])?;
+    setup.remove("sparse/sub")?;
+    setup.deliver("sparse")?;
+    assert_eq!(setup.live(&files), files);
+    for (clone, commits, live) in [
+        ("old", &[1][..], &files[..]),
+        ("branch", &[3, 1], &files),
+        ("shallow", &[4], &files),
+        ("new", &[4, 2, 1], &["a", "untracked"]),
+    ] {
+        setup.clone_to(clone, commits, &["a"])?;
         setup.deliver(clone)?;
         assert_eq!(setup.live(&files), live, "{clone}");
     }
@@ -97,7 +126,7 @@ fn a_converted_file_is_deleted_only_if_it_is_known_to_be_source() -> io::Result<
         [(true, true, &files[..1]), (false, true, &["a", "untracked"]), (true, false, &files)]
     {
         let mut setup = Setup::new()?;
-        setup.clone_to("checkout", 1, &files[..2])?;
+        setup.clone_to("checkout", &[1], &files[..2])?;
         setup.write("checkout/untracked", "")?;
         setup.convert(is_author.then_some(setup.path("checkout").metadata()?.uid()))?;
         if is_recorded {
@@ -106,6 +135,23 @@ fn a_converted_file_is_deleted_only_if_it_is_known_to_be_source() -> io::Result<
         files[1..].iter().try_for_each(|name| setup.remove(&format!("checkout/{name}")))?;
         setup.deliver("checkout")?;
         assert_eq!(setup.live(&files), live, "{is_author} {is_recorded}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_tracked_file_that_a_task_wrote_before_the_conversion_stays() -> io::Result<()> {
+    let files = ["a", "source", "db", "sub/db"];
+    for deleter in ["checkout", "other"] {
+        let mut setup = Setup::new()?;
+        setup.clone_to("checkout", &[1], &files)?;
+        files[2..].iter().try_for_each(|name| setup.write(&format!("checkout/{name}"), "rows"))?;
+        setup.convert(None)?;
+        setup.deliver("checkout")?;
+        setup.remove(deleter)?;
+        setup.clone_to(deleter, &[2, 1], &["a"])?;
+        setup.deliver(deleter)?;
+        assert_eq!(setup.live(&files), ["a", "db", "sub/db"], "{deleter}");
     }
     Ok(())
 }
