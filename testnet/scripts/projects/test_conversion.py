@@ -93,6 +93,20 @@ def test_converting_back_keeps_the_checkout_in_place(cluster):
     assert list((project.files / ".git").iterdir()) == []
 
 
+def test_a_taken_port_refuses_the_conversion_before_anything_stops(cluster):
+    holder, project = (home_project(cluster, name) for name in ("holder", "latecomer"))
+    holder.define({"app": service(ports=["8137:80"], restart="always")})
+    project.write({"data/rows": "seed\n"})
+    project.define({"app": service(volumes=["./data:/data"])})
+    holder.up()
+    project.up()
+    started = project.start_times("app")
+    project.define({"app": service(volumes=["./data:/data"], ports=["8137:80"], restart="always")})
+    assert project.error("compose", "up", "-d", "--copies=2")["code"] == "port_taken"
+    assert project.start_times("app") == started
+    assert (project.files / "data/rows").exists()
+
+
 def test_a_linked_directory_converts_there_and_back(cluster):
     project = home_project(cluster, "linked")
     project.write({"../linked-disk/rows": "seed\n"})

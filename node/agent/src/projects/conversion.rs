@@ -160,6 +160,10 @@ impl Conversion {
                 && member.job.iter().any(|job| job.view.state == JobState::Stopped)
         };
         this.users.extend(members.iter().filter(is_left).map(Member::name));
+        // Once the data has moved, the old services cannot start again.
+        for service in this.request.services.values().filter(|_| this.stops_services()) {
+            super::replace::check_ports(projects, &members, &service.spec).await?;
+        }
         let mut bytes = 0_u64;
         for step in &moves {
             let size = this.transfer(projects).measure(step).await?;
