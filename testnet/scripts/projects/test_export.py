@@ -33,12 +33,15 @@ def test_docker_starts_an_exported_project_with_its_data(cluster):
 
         export = ["compose", "export", f"../exported{copies}"]
         assert project.error(*export)["code"] == "cannot_export"
-        project.compose("stop" if copies == 1 else "down")
-        renamed = {**app, "volumes": [mount.replace("./data", "./other") for mount in MOUNTS]}
-        project.define({"app": renamed}, volumes={"named": None}, secrets=secrets)
-        assert project.error(*export)["code"] == "cannot_export"
-        project.define({"app": app}, volumes={"named": None}, secrets=secrets)
-        project.cli(*export)
+        for command in ("stop", "down"):
+            project.compose(command)
+            for omitted in ("named:/named", "./data:/relative"):
+                fewer = {**app, "volumes": [mount for mount in MOUNTS if mount != omitted]}
+                project.define({"app": fewer}, volumes={"named": None}, secrets=secrets)
+                assert project.error(*export)["code"] == "cannot_export"
+            project.cli("compose", "export", "--partial", f"../partial-{command}{copies}")
+            project.define({"app": app}, volumes={"named": None}, secrets=secrets)
+            project.cli(*(export if command == "down" else [*export[:2], f"../stopped{copies}"]))
         assert project.error(*export)["code"] == "cannot_export"
         project.files.rename(project.files.with_name(f"gone{copies}"))
     assert not any(name.startswith(".starling") for name in os.listdir(project.files.parent))

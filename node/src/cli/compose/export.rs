@@ -3,21 +3,22 @@
 //! Invariant: the directory gets its name only once it is complete, and no service has run meanwhile.
 
 mod directory;
+mod unmounted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use gossip_core::container::{MountSpec, ProjectVolume};
-use gossip_core::spec::{JobSpec, TaskSpec};
+use gossip_core::spec::TaskSpec;
 use gossip_core::volume::mount_name;
 use runtime::image::{Digest, ImageConfig};
 use starling_agent::host::launch::storage::image_volumes;
-use starling_api::file::compose::{Content, Exported, ExportedObject, LocalUse, Stack, StackJob};
+use starling_api::file::compose::{Content, Exported, ExportedObject, LocalUse, StackJob};
 use starling_api::file::project::ProjectJob;
 use starling_api::file::storage::{self, VOLUMES};
 use starling_api::image_types::ImageDetail;
-use starling_api::text::segment;
+use starling_api::text::{few, segment};
 use starling_api::types::Complaint;
 
 use self::directory::Directory;
@@ -35,6 +36,9 @@ pub(super) struct ExportArgs {
     /// A directory that does not exist yet
     #[arg(value_name = "DIR", value_parser = absolute_path)]
     directory: PathBuf,
+    /// Export even if the project has data that the Compose file does not mount
+    #[arg(long)]
+    partial: bool,
 }
 
 fn refused(why: impl ToString, hint: &str) -> Failed {
@@ -55,37 +59,6 @@ fn stopped_jobs(deployment: &Deployment) -> Result<Vec<gossip_core::id::JobId>, 
             .copied()
             .collect()),
     }
-}
-
-/// The mounts that a job writes and the file names, each with its part of the project volume.
-fn data_mounts(spec: &JobSpec) -> Vec<(&MountSpec, Option<&String>)> {
-    let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
-    let containers = tasks.filter_map(|task| task.run.container());
-    Vec::from_iter(containers.flat_map(|container| {
-        let named = container.mounts.iter().filter(|own| own.is_kept() && !own.is_anonymous());
-        named.map(|own| {
-            (
-                own,
-                container.project_volume.as_ref().and_then(|volume| volume.paths.get(own.target())),
-            )
-        })
-    }))
-}
-
-/// With other mounts than those that have the data, Docker would start on empty directories.
-fn check_mounts(stack: &Stack, deployment: &Deployment) -> Result<(), Failed> {
-    let view = &deployment.view;
-    let has_changed = |job: &StackJob| {
-        let (own, deployed) =
-            (data_mounts(&job.spec), ProjectJob::current(&view.jobs, &job.service));
-        deployed.iter().flat_map(|old| data_mounts(&old.spec)).any(|old| !own.contains(&old))
-    };
-    let has_moves = !view.layout.is_empty() && !view.layout.plan(&stack.parts()).0.is_empty();
-    if has_moves || stack.jobs.iter().any(has_changed) {
-        let hint = "use the deployed Compose file, or run `starling compose up -d` first";
-        return Err(refused("the file has other mounts than the deployed project", hint));
-    }
-    Ok(())
 }
 
 pub(super) async fn export(
@@ -109,7 +82,14 @@ pub(super) async fn export(
         ));
     };
     let (before, (model, objects)) = (stopped_jobs(&deployment)?, project.exported());
-    check_mounts(&stack, &deployment)?;
+    let checkout = is_at_home.then_some(project.directory.as_path());
+    let unmounted = unmounted::find(&deployment.view, &stack, checkout);
+    if !unmounted.is_empty() && !args.partial {
+        return Err(refused(
+            format!("no enabled service of the file mounts {}", few(unmounted).join(", ")),
+            "use the deployed Compose file with all its profiles, or add --partial",
+        ));
+    }
     let mut export = Export {
         deployment: &deployment,
         checkout: &project.directory,
