@@ -109,15 +109,16 @@ def test_a_taken_port_refuses_the_conversion_before_anything_stops(cluster):
 
 def test_a_linked_directory_converts_there_and_back(cluster):
     project = home_project(cluster, "linked")
-    project.write({"../linked-disk/rows": "seed\n"})
-    (project.files / "data").symlink_to("../linked-disk")
+    project.write({"../linked-disk/data/rows": "seed\n"})
+    (project.files / "data").symlink_to("../linked-disk/data")
     project.define({"app": service(volumes=["./data:/data"])})
     project.up()
     project.up("--copies=2")
     assert not (project.files / "data/rows").exists()
     append(project, "app", ["/data/rows"], "replicated")
     project.up("--copies=1")
-    assert (project.files / "../linked-disk/rows").read_text().split() == ["seed", "replicated"]
+    target = project.files / "../linked-disk/data/rows"
+    assert target.read_text().split() == ["seed", "replicated"]
 
 
 def test_a_project_outdates_only_what_it_has_copied(cluster):
