@@ -52,7 +52,7 @@ class Lab(Mesos):
 
     def __init__(self, cluster: Cluster) -> None:
         nodes = [host for host in cluster.hosts if isinstance(host, Node)]
-        no_libraries = Clients(cluster.scratch, cluster.scratch, PROGRAMS)
+        no_libraries = Clients(cluster.scratch, cluster.scratch, cluster.scratch, PROGRAMS)
         super().__init__(nodes, no_libraries, cluster.scratch)
         self.cluster = cluster
         self.first, self.second = nodes

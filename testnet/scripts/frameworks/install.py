@@ -6,11 +6,14 @@ from functools import cache
 from pathlib import Path
 
 from ..common import apt_install, cached, expect, run
+from ..common.conda import conda_program
 
 # Tasks run as other users, who may be unable to reach the interpreter of this script.
 PYTHON = "/usr/bin/python3"
 PROGRAMS = Path(__file__).with_name("clients")
 NPM_FILES = [PROGRAMS / "package.json", PROGRAMS / "package-lock.json"]
+# mesos-framework needs one event in each read, and Node.js 26 joins chunks that arrive together.
+NODE = "nodejs=24.16.0"
 INSTALL_TIMEOUT = 600
 
 GO_SOURCE = PROGRAMS / "mesos_go"
@@ -38,6 +41,7 @@ PYTHON_PACKAGES = [
 @dataclass(frozen=True)
 class Clients:
     python_path: Path
+    node: Path
     node_path: Path
     programs: Path
 
@@ -48,7 +52,7 @@ class Clients:
             shutil.copytree(self.python_path, python_path)
             shutil.copytree(self.programs, programs)
             run("chmod", "-R", "a+rX", python_path, programs)
-        return Clients(python_path, self.node_path, programs)
+        return Clients(python_path, self.node, self.node_path, programs)
 
 
 @cache
@@ -59,7 +63,7 @@ def install_clients() -> Clients:
     pins = (BUILD_TOOLS, HTTP_PARSER, PYTHON_PACKAGES, run(PYTHON, "--version").stdout)
     python_path = cached("mesos-python", pins, _install_python)
     node_path = cached("mesos-npm", [file.read_text() for file in NPM_FILES], _install_npm)
-    return Clients(python_path, node_path, PROGRAMS)
+    return Clients(python_path, conda_program("node", NODE), node_path, PROGRAMS)
 
 
 @cache

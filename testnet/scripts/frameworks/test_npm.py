@@ -9,7 +9,7 @@ from .mesos import Mesos
 
 def test_keeps_instances_running(mesos: Mesos) -> None:
     program = mesos.clients.programs / "npm_scheduler.js"
-    process = start_program(mesos, "node", program, *mesos.nodes[0].mesos.split(":"))
+    process = start_program(mesos, mesos.clients.node, program, *mesos.nodes[0].mesos.split(":"))
     assert process.stdout
     inbox = Inbox(map(json.loads, process.stdout))
     framework_id = inbox.first("SUBSCRIBED")["framework_id"]["value"]
