@@ -107,6 +107,14 @@ impl Principal {
         }
     }
 
+    /// The caller of a request that is finished after an interruption.
+    pub(crate) fn resumed(
+        Identity { name, role, namespace }: &Identity,
+        host_user: Option<u32>,
+    ) -> Self {
+        Self { role: *role, host_user, ..Self::deployer(name, namespace.as_deref()) }
+    }
+
     /// A container that calls through its mounted Docker socket.
     pub(crate) fn task(namespace: &str, role: Role) -> Self {
         Self {

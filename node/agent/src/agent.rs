@@ -7,7 +7,7 @@ pub(crate) mod symptoms;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use gossip::Gossip;
 use gossip_core::id::{ClusterId, NodeId};
@@ -25,6 +25,7 @@ use crate::access::Principal;
 use crate::error::{ServiceError, no_room};
 use crate::host::hooks::PreStops;
 use crate::store::Store;
+use crate::store::layouts::ProjectName;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Agent(Arc<Handles>);
@@ -37,6 +38,8 @@ pub(crate) struct Handles {
     pub(crate) events: Events,
     pub(crate) symptoms: Arc<Symptoms>,
     pub(crate) pre_stops: PreStops,
+    /// Who has last changed the jobs or values of each project through this node, until its history has that.
+    pub(crate) project_actors: Mutex<BTreeMap<ProjectName, String>>,
     pub(crate) facts: Facts,
     /// Owns what outlives a request, such as a log being followed.
     pub(crate) tasks: TaskTracker,
@@ -103,6 +106,7 @@ impl Agent {
             events: Events::open(&facts.data),
             symptoms: Arc::default(),
             pre_stops: PreStops::default(),
+            project_actors: Mutex::default(),
             facts,
             tasks: TaskTracker::new(),
             stop,

@@ -7,6 +7,7 @@ pub(crate) mod forecast;
 pub(crate) mod grants;
 mod history;
 pub(crate) mod host_paths;
+mod identity;
 pub(crate) mod lifecycle;
 pub(crate) mod mesos;
 pub(crate) mod owners;
@@ -162,6 +163,7 @@ impl JobManager {
                 let mut items = core.job_views();
                 items.retain(|view| query.all || is_recent(view, as_of));
                 items.retain(|view| has_labels(&view.labels, &query.labels));
+                items.retain(|view| core.state().newest(&view.id) == view.id);
                 let search = query.search.to_lowercase();
                 items.retain(|view| {
                     let name = || format!("{}/{}", view.namespace, view.name).to_lowercase();
@@ -258,7 +260,7 @@ impl JobManager {
             .agent
             .store
             .look(move |core, now| {
-                let wanted = |job: &JobId| only.is_none_or(|only| only == *job);
+                let wanted = |job: &JobId| only.unwrap_or_else(|| core.state().newest(job)) == *job;
                 let labelled = |job: &JobId| {
                     let spec = core.state().spec_of(job).map(|(_, spec)| spec);
                     spec.is_some_and(|it| {

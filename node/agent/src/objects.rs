@@ -6,6 +6,7 @@ pub(crate) mod commands;
 mod commits;
 pub(crate) mod delivery;
 pub(crate) mod keyed;
+pub(crate) mod projects;
 pub(crate) mod references;
 mod resealing;
 pub(crate) mod retention;

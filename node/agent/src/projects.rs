@@ -3,19 +3,24 @@
 mod actions;
 mod checkouts;
 mod compose_text;
-pub(crate) mod conversion;
+mod conversion;
 mod definitions;
 pub(crate) mod docker;
 pub(crate) mod duplicates;
 mod home;
 pub(crate) mod impact;
 mod inventory;
+mod observed;
 pub(crate) mod outdated;
 mod parser;
 mod preflight;
 mod prerequisites;
 mod progress;
 mod replace;
+pub(crate) mod resume;
+mod revisions;
+mod rollback;
+mod rollout;
 pub(crate) mod storage;
 mod transfer;
 mod up;
@@ -72,6 +77,7 @@ pub(crate) struct Projects {
     recording: std::sync::Arc<tokio::sync::Mutex<()>>,
     /// Held while data is copied into a project volume, or out of one.
     converting: std::sync::Arc<tokio::sync::Mutex<()>>,
+    running: rollout::Running,
 }
 
 impl Projects {
@@ -96,6 +102,7 @@ impl Projects {
             parser: Parser::default(),
             recording: std::sync::Arc::default(),
             converting: std::sync::Arc::default(),
+            running: rollout::Running::default(),
         }
     }
 
@@ -152,7 +159,7 @@ impl Projects {
                     paths: project.paths(reader),
                     layout: project.layout(reader),
                     checkouts: Some(project.checkouts(reader)),
-                    hostnames: reader.project(&project.namespace, &project.name).hostnames,
+                    hostnames: project.record(reader).hostnames.clone(),
                 }
             })
             .await?)

@@ -11,6 +11,7 @@ pub(crate) mod deleted;
 mod documents;
 mod history;
 pub(crate) mod layouts;
+pub(crate) mod projects;
 mod publisher;
 pub(crate) mod pulse;
 mod reader;

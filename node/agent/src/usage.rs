@@ -192,7 +192,7 @@ impl Usage {
         }
         containers.add_to(&mut usage);
         documents::add_kubernetes(reader, deleted, &mut usage);
-        documents::add_profiles(documents, &projects, &mut usage);
+        documents::add_projects(reader, &projects, &mut usage);
         usage.add_reservations(state);
         usage
     }
@@ -293,7 +293,7 @@ impl Usage {
 /// What a removed Compose service still uses. Its job stays only for its anonymous volumes.
 fn held_volumes(reader: Reader<'_>, job: &JobId, spec: &JobSpec) -> Option<Vec<Item>> {
     let (project, _) = spec.project_service().filter(|_| holds_volumes(spec))?;
-    let removed = reader.project(&spec.namespace, project).removed;
+    let removed = &reader.project(&spec.namespace, project).removed;
     let count = spec.groups.first()?.count.max(1);
     (1..=count).all(|index| removed.contains(&(*job, index))).then(|| {
         let inherited = inherited_volumes(spec).filter_map(|mount| match mount {

@@ -38,7 +38,7 @@ impl fmt::Display for Role {
 }
 
 /// The caller of a request.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Identity {
     pub name: String,
     pub role: Role,

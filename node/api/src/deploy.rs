@@ -147,7 +147,7 @@ pub fn runs_alike(new: &JobSpec, stored: &JobSpec) -> bool {
 }
 
 /// A spec without what agents add to it.
-fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
+pub(crate) fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
     let mut spec = JobSpec {
         owner: String::new(),
         resumes: None,

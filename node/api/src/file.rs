@@ -8,6 +8,7 @@ pub mod difference;
 pub mod order;
 pub mod project;
 pub mod resources;
+pub mod revision;
 pub mod schema;
 pub mod storage;
 pub mod volume_options;

@@ -75,6 +75,16 @@ pub struct LogQuery {
     /// Only the output of the last start. Members use this.
     #[serde(default)]
     pub last: bool,
+    /// Only the output of this one job, without the earlier runs of a Compose service.
+    #[serde(default)]
+    pub exact: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
+pub struct CheckQuery {
+    /// Only report what would happen, or refuse what would be refused.
+    #[serde(default)]
+    pub check: bool,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]

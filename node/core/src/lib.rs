@@ -19,6 +19,7 @@ pub mod leases;
 mod outbox;
 pub mod policy;
 pub mod problems;
+pub mod project_order;
 pub mod scheduler;
 pub mod upgrade;
 pub mod view;

@@ -6,11 +6,13 @@ mod editor;
 mod edits;
 mod export;
 mod files;
+mod history;
 mod images;
 mod import;
 mod lifecycle;
 mod listing;
 mod local;
+mod progress;
 mod project;
 mod run;
 mod services;
@@ -19,7 +21,6 @@ mod up;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use starling_api::file::compose::Project;
 use starling_api::types::Complaint;
 
 use self::deployment::Deployment;
@@ -65,6 +66,10 @@ struct ProjectArgs {
 enum ComposeCommand {
     /// Build what is missing, and start or update the services
     Up(up::UpArgs),
+    /// List the project's revisions, with what each has changed
+    History,
+    /// Return to an earlier revision; data stays as it is
+    Rollback(history::RollbackArgs),
     /// Take the project over from this host's Docker, with its images and volumes
     Import(import::ImportArgs),
     /// Write the files, images and data from which Docker starts the stopped project
@@ -111,6 +116,9 @@ struct ConfigArgs {
     /// Print only the names of the services
     #[arg(long)]
     services: bool,
+    /// Print what runs in the cluster instead of the files, without the values of secrets
+    #[arg(long)]
+    deployed: bool,
 }
 
 impl ComposeArgs {
@@ -126,23 +134,27 @@ impl ComposeArgs {
             };
             return Some(out.json(text.as_bytes()).map(|()| 0));
         }
-        let ComposeCommand::Config(args) = &self.command else { return None };
+        let ComposeCommand::Config(args @ ConfigArgs { deployed: false, .. }) = &self.command
+        else {
+            return None;
+        };
         Some(
             project::load(&self.project, &[], out)
-                .and_then(|it| config(&it, args, out))
+                .and_then(|it| config(&it.config(), args, out))
                 .map(|()| 0),
         )
     }
 }
 
-fn config(project: &Project, args: &ConfigArgs, out: Output) -> Result<(), Failed> {
+fn config(model: &serde_json::Value, args: &ConfigArgs, out: Output) -> Result<(), Failed> {
     if args.services {
-        return project.services().try_for_each(|(name, _)| out.line(name));
+        let services = model.get("services").and_then(serde_json::Value::as_object);
+        return services.into_iter().flatten().try_for_each(|(name, _)| out.line(name));
     }
     let text = match (out.format, args.format.as_deref()) {
         (Format::Quiet, _) => return Ok(()),
-        (Format::Json, _) | (_, Some("json")) => format!("{:#}", project.config()),
-        _ => yaml(&project.config())?,
+        (Format::Json, _) | (_, Some("json")) => format!("{model:#}"),
+        _ => yaml(model)?,
     };
     out.json(text.trim_end().as_bytes())
 }
@@ -185,6 +197,13 @@ pub(crate) async fn run(
         ComposeCommand::Export(args) => {
             or_interrupt(Box::pin(export::export(args, deployment, client, out))).await
         }
+        ComposeCommand::History => history::history(&deployment, client, out).await,
+        ComposeCommand::Rollback(args) => {
+            or_interrupt(history::rollback(args, &deployment, client, out)).await
+        }
+        ComposeCommand::Config(args) => {
+            config(&history::deployed(&deployment, client, out).await?, &args, out).map(|()| 0)
+        }
         ComposeCommand::Down(args) => down::down(args, &deployment, client, out).await,
         ComposeCommand::Lifecycle(command) => {
             lifecycle::run(command, &deployment, client, out).await
@@ -205,7 +224,7 @@ pub(crate) async fn run(
         ComposeCommand::Edit(args) => editor::edit(args, &deployment, client, out).await,
         ComposeCommand::Run(args) => run::run(args, &deployment, client, out).await,
         // These need no project of the cluster, and were answered before.
-        ComposeCommand::Ls(_) | ComposeCommand::Config(_) | ComposeCommand::Version { .. } => Ok(0),
+        ComposeCommand::Ls(_) | ComposeCommand::Version { .. } => Ok(0),
     }
 }
 
@@ -213,7 +232,7 @@ pub(crate) async fn run(
 pub(crate) async fn deploy(
     file: &Path,
     text: &str,
-    dry_run: bool,
+    (dry_run, force): (bool, bool),
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
@@ -221,5 +240,5 @@ pub(crate) async fn deploy(
     let loaded = project::load_with(&args, &[], Some(text), out)?;
     let deployment = Deployment::of(&args, loaded, client).await?;
 
-    up::up(up::UpArgs::detached(dry_run), deployment, client, out).await
+    up::up(up::UpArgs::detached(dry_run, force), deployment, client, out).await
 }

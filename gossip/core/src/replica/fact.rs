@@ -34,7 +34,10 @@ use crate::volume::Copies;
 /// The feature level: which of the rules that all members must follow alike this build knows.
 ///
 /// A feature that must wait for all members gets a constant `NAME_LEVEL` in this file.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
+
+/// From this level on, a Compose project has one record, and one node orders its changes.
+pub const PROJECT_LEVEL: u32 = 7;
 
 /// The level of the previous release. A running agent below it is disconnected.
 pub const LEVEL_MIN: u32 = 6;

@@ -63,8 +63,10 @@ pub enum Kind {
     Docker,
     /// The encrypted earlier value of a secret or config; see [`Retained`](crate::object_ref::Retained).
     Retained,
-    /// What the optional services of a Compose project need.
+    /// The record of a Compose project, as JSON.
     Project,
+    /// An encrypted chunk of what one revision of a Compose project runs.
+    Revision,
     /// The [`Policy`](crate::namespace::Policy) of a namespace. Its name is empty.
     Namespace,
     /// The [`Mirror`](crate::mirror::Mirror) of a replicated volume.
@@ -107,6 +109,7 @@ impl Kind {
             Self::Docker => "docker",
             Self::Retained => "retained",
             Self::Project => "project",
+            Self::Revision => "revision",
             Self::Namespace => "namespace",
             Self::Mirror => "mirror",
             Self::Backup => "backup",
@@ -128,6 +131,7 @@ impl Kind {
                 | Self::Registry
                 | Self::Acme
                 | Self::Retained
+                | Self::Revision
                 | Self::Backup
                 | Self::Alert
         )

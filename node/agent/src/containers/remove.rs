@@ -1,7 +1,7 @@
 //! Removes a container: its document and its jobs, in one commit.
 
 use starling_api::Ack;
-use starling_api::file::project::{ProjectRecord, holds_volumes};
+use starling_api::file::project::holds_volumes;
 use starling_api::frameworks::inventory::Workload;
 use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
@@ -11,6 +11,7 @@ use super::{Container, Containers, Locked, StopOptions, conflict};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::jobs::{lifecycle, owners};
+use crate::store::layouts::ProjectName;
 use crate::store::{Commit, Reader};
 
 #[derive(Clone, Copy, Debug)]
@@ -70,19 +71,18 @@ impl Containers {
         only: Option<u32>,
         with_volumes: bool,
     ) -> Result<(), ServiceError> {
-        let (id, project) = (
-            job.view.id,
-            (job.spec.namespace.clone(), job.spec.project().unwrap_or_default().to_owned()),
-        );
+        let (id, name) = (job.view.id, job.spec.project().unwrap_or_default().to_owned());
+        let project = ProjectName { namespace: job.spec.namespace.clone(), name };
         let count = job.spec.groups.first().map_or(1, |group| group.count.max(1));
         if only.is_none() {
             self.end_job(principal, id).await?;
         }
         let (_alone, key) = (self.hub.names.lock().await, project.clone());
         let read = move |reader: Reader<'_>| {
-            let ProjectRecord { mut removed, home, .. } = reader.project(&key.0, &key.1);
+            let record = key.record(reader);
+            let mut removed = record.removed.clone();
             removed.retain(|(job, _)| reader.get(job).is_some_and(|newest| newest.view.id == *job));
-            (removed, home)
+            (removed, record.home.clone())
         };
         let (mut removed, home) = self.agent.store.read(read).await?;
         // Only the job knows where a released agent bound its directories.
@@ -112,9 +112,7 @@ impl Containers {
         }
         self.agent.admission(principal, move |rules| rules.existing_job(&id)).await??;
         self.agent
-            .change_project(principal, (&project.0, &project.1), |record: &mut ProjectRecord| {
-                record.removed.clone_from(&removed)
-            })
+            .change_project(principal, &project, |record| record.removed.clone_from(&removed))
             .await
     }
 

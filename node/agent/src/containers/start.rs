@@ -161,7 +161,7 @@ impl Containers {
             let mut spec = job.spec.as_asked();
             let highest = move |reader: crate::store::Reader<'_>| {
                 let (removed, count) = (
-                    reader.project(&job.spec.namespace, job.spec.project()?).removed,
+                    reader.project(&job.spec.namespace, job.spec.project()?).removed.clone(),
                     job.spec.groups.first()?.count,
                 );
                 (1..=count)

@@ -125,7 +125,7 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
 
 /// Hands the sockets that are opened for tasks to their front ends.
 pub(super) async fn serve(service: Service, frontend: Frontend, mut listeners: Listeners) {
-    service.resume_conversions();
+    service.resume_projects();
     while let Some(Some(listener)) = service.shutdown().run_until_cancelled(listeners.recv()).await
     {
         match listener {

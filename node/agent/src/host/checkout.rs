@@ -15,7 +15,7 @@ use gossip_core::id::ContentHash;
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::file::checkout::Checkout;
 
-pub use self::git::commit;
+pub use self::git::{commit, head};
 pub use self::invocation::Invocation;
 
 /// The link to the live release, as Capistrano, Deployer and Ansistrano name it.

@@ -107,8 +107,18 @@ enum Found {
 /// Who looks for a job, and the role of the operation. Above viewer, it may change the job.
 pub(crate) type Caller<'a> = (&'a Principal, Role);
 
-/// Resolves what the user wrote, among the jobs that the caller may use.
+/// Resolves what the user wrote, among the jobs that the caller may use. Any id of a Compose service
+/// means its newest run.
 pub(crate) async fn job(
+    manager: &JobManager,
+    caller: Caller<'_>,
+    text: &str,
+) -> Result<JobId, ServiceError> {
+    exact(manager, caller, &manager.newest(text.to_owned()).await?).await
+}
+
+/// Like [`job`], but a whole id means that one run.
+pub(crate) async fn exact(
     manager: &JobManager,
     (principal, role): Caller<'_>,
     text: &str,
@@ -166,11 +176,16 @@ pub(crate) async fn reference(
     manager: &JobManager,
     caller: Caller<'_>,
     text: &str,
+    is_exact: bool,
 ) -> Result<Reference, ServiceError> {
-    let Some((name, part)) = Part::split(text) else {
-        return Ok(Reference { job: job(manager, caller, text).await?, part: None });
+    let (name, part) = Part::split(text).unzip();
+    let name = name.unwrap_or(text);
+    let job = if is_exact {
+        exact(manager, caller, name).await?
+    } else {
+        job(manager, caller, name).await?
     };
-    let job = job(manager, caller, name).await?;
+    let Some(part) = part else { return Ok(Reference { job, part: None }) };
     let asked = part.clone();
     match manager.agent.store.look(move |core, _| asked.lacking(core, &job)).await? {
         None => Ok(Reference { job, part: Some(part) }),
@@ -237,7 +252,7 @@ fn search(core: &Core, text: &str) -> Found {
     }
     match (alive.as_slice(), newest) {
         ([one], _) => return Found::One(*one),
-        ([], Some((_, newest))) => return Found::One(newest),
+        ([], Some((_, newest))) => return Found::One(state.newest(&newest)),
         ([], None) => {}
         _ => return Found::Several(alive),
     }
@@ -250,7 +265,7 @@ fn search(core: &Core, text: &str) -> Found {
     match matching.as_slice() {
         [] if others.is_empty() => Found::None,
         [] => Found::Elsewhere(others),
-        [one] => Found::One(*one),
+        [one] => Found::One(state.newest(one)),
         _ => Found::Several(matching),
     }
 }

@@ -15,21 +15,46 @@ use super::{Completion, JobManager, find};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 
+/// One stored version of one run.
+struct Version<'a> {
+    /// It counts on through the runs of a Compose service.
+    number: u64,
+    run: JobId,
+    generation: Generation,
+    spec: &'a JobSpec,
+}
+
 /// Oldest first. Of concurrent versions with one number, it has the one that took effect.
-fn versions<'a>(core: &'a Core, job: &JobId) -> Vec<(Generation, &'a JobSpec)> {
-    let generations = core.state().job(job).into_iter().flat_map(|intent| &intent.generations);
-    let stored =
-        generations.filter_map(|version| Some((*version, core.state().spec(&version.spec)?)));
-    let mut all: Vec<_> = stored.rev().collect();
-    all.dedup_by_key(|(version, _)| version.counter);
-    all.reverse();
+fn versions<'a>(core: &'a Core, job: &JobId) -> Vec<Version<'a>> {
+    let mut all: Vec<Version<'a>> = Vec::new();
+    for run in core.state().runs(job) {
+        let generations = core.state().job(&run).into_iter().flat_map(|intent| &intent.generations);
+        let stored =
+            generations.filter_map(|version| Some((*version, core.state().spec(&version.spec)?)));
+        let mut own: Vec<_> = stored.rev().collect();
+        own.dedup_by_key(|(version, _)| version.counter);
+        // A start alone makes no version.
+        let repeated = all.pop_if(|last| {
+            own.last().is_some_and(|(_, first)| {
+                between(&last.spec.as_asked(), &first.as_asked()).is_empty()
+            })
+        });
+        let next = repeated.map(|last| last.number).or(all.last().map(|last| last.number + 1));
+        let first = own.last().map_or(0, |(version, _)| version.counter);
+        all.extend(own.into_iter().rev().map(|(generation, spec)| Version {
+            number: next.map_or(generation.counter, |next| next + generation.counter - first),
+            run,
+            generation,
+            spec,
+        }));
+    }
     all
 }
 
 fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
     let Some(intent) = core.state().job(job) else { return Vec::new() };
     let mut previous = None;
-    let describe = |(version, spec): (Generation, &JobSpec)| {
+    let describe = |Version { number, run: own, generation, spec }| {
         let run = spec.groups.first().and_then(|group| group.tasks.first()).map(|task| &task.run);
         let asked = spec.as_asked();
         let changes = previous.as_ref().map(|previous| between(previous, &asked));
@@ -40,9 +65,12 @@ fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
             |field: &String| fields.iter().any(|entry| entry.starts_with(&format!("{field}.")));
         let changes = fields.iter().filter(|field| !is_map(field)).cloned().collect();
         JobVersion {
-            version: version.counter,
-            current: intent.generation() == Some(version),
-            node: intent.authors.get(&version).map(|node| core.node_name(node)),
+            version: number,
+            current: own == *job && intent.generation() == Some(generation),
+            node: core
+                .state()
+                .job(&own)
+                .and_then(|own| Some(core.node_name(own.authors.get(&generation)?))),
             runs: run
                 .map(|run| run.image().map_or_else(|| run.command(), |image| image.name.clone()))
                 .unwrap_or_default(),
@@ -81,7 +109,7 @@ impl JobManager {
         let (job, name) = (detail.view.id, detail.view.reference());
         let find = move |core: &Core, _| {
             let mut all = versions(core, &job).into_iter();
-            all.find(|(stored, _)| stored.counter == version).map(|(_, spec)| spec.clone())
+            all.find(|stored| stored.number == version).map(|stored| stored.spec.clone())
         };
         let earlier = self.agent.store.look(find).await?.ok_or_else(|| {
             let complaint =

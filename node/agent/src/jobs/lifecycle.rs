@@ -59,7 +59,7 @@ impl JobManager {
 
     /// A removed job is reported as missing only once its tasks have ended.
     async fn find_to_end(&self, principal: &Principal, text: &str) -> Result<JobId, ServiceError> {
-        let found = find::job(self, (principal, Role::Deployer), text).await;
+        let found = find::exact(self, (principal, Role::Deployer), text).await;
         if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             self.confirm_removed_ended(principal, text).await?;
         }

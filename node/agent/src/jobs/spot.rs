@@ -101,7 +101,7 @@ async fn among(
     text: &str,
     most: usize,
 ) -> Result<Spot, ServiceError> {
-    let find::Reference { job, part } = find::reference(manager, caller, text).await?;
+    let find::Reference { job, part } = find::reference(manager, caller, text, false).await?;
     let tasks =
         manager.agent.store.look(move |core, _| core.task_views(&job, Ended::Hidden)).await?;
     let meant = |task: &TaskView| part.as_ref().is_none_or(|part| part.means(task));

@@ -132,6 +132,23 @@ impl Objects {
         self.agent.commit(principal, commit, ack).await
     }
 
+    /// Refuses what [`Self::put_object`] would refuse.
+    pub(crate) async fn check_put(
+        &self,
+        principal: &Principal,
+        kind: Kind,
+        request: &CreateObject,
+    ) -> Result<(), ServiceError> {
+        let write = Write::prepare(&self.agent, principal, kind, &request.name).await?;
+        let value = decode(&request.data)?;
+        if write.has(&self.agent, &value) {
+            return Ok(());
+        }
+        write.check(&value).map_err(ServiceError::invalid)?;
+        let object = [Need::Object(write.name)];
+        self.agent.admission(principal, |rules| rules.change(object)).await?
+    }
+
     /// Creates an object, or updates it if its value differs. The caller goes on to update the
     /// services that `is_updated` selects. They then get all changes as one version, which one
     /// rollback undoes.

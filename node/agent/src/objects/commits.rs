@@ -1,11 +1,12 @@
 //! The path of every change: admission, then the store, then the audit log.
 
+use std::sync::PoisonError;
+
 use gossip_core::object::ObjectName;
 use gossip_core::spec::JobSpec;
 use serde_json::Value;
 use starling_api::Ack;
 use starling_api::access::Role;
-use starling_api::file::project::Record;
 use starling_api::frameworks::document::Name;
 use starling_api::types::Accepted;
 
@@ -31,21 +32,29 @@ impl Agent {
         let caller = principal.clone();
         let review = move |reader: Reader<'_>| {
             let state = reader.core.state();
-            let mut volumes =
-                Vec::from_iter(commit.projects(state).iter().map(ProjectName::volume));
+            let projects = commit.projects(state);
+            let mut volumes = Vec::from_iter(projects.iter().map(ProjectName::volume));
             volumes.retain(|(namespace, name)| {
                 needs_majority && state.mirror_named(namespace, name).is_some()
             });
-            Admission::new(reader, &caller).commit(commit).map(|reviewed| (reviewed, volumes))
+            let reviewed = Admission::new(reader, &caller).commit(commit);
+            reviewed.map(|reviewed| (reviewed, projects, volumes))
         };
-        let (reviewed, volumes) = self.store.read(review).await??;
+        let (reviewed, projects, volumes) = self.store.read(review).await??;
         for volume in volumes {
             majority::confirm(self, volume).await?;
         }
         let hosts = host_ports::ask_all(self, &reviewed.ports().list()).await?;
         let accepted = self.store.commit(reviewed.admit(&hosts)?, ack).await?;
         operations.iter().for_each(|(operation, target)| self.audit(principal, operation, target));
+        let mut actors = self.project_actors.lock().unwrap_or_else(PoisonError::into_inner);
+        actors.extend(projects.into_iter().map(|project| (project, self.actor(principal))));
         Ok(accepted)
+    }
+
+    /// How the history of a project names a caller.
+    pub(crate) fn actor(&self, principal: &Principal) -> String {
+        format!("{:.32} on {}", principal.name, self.facts.name)
     }
 
     /// Applies the rules of admission to something that is no commit, or not one yet.
@@ -100,32 +109,6 @@ impl Agent {
         value: Option<Value>,
         ack: Ack,
     ) -> Result<(), ServiceError> {
-        self.change_document(principal, name, |_| value.clone(), ack).await
-    }
-
-    /// Changes a record of a Compose project.
-    pub(crate) async fn change_project<R: Record>(
-        &self,
-        principal: &Principal,
-        (namespace, name): (&str, &str),
-        change: impl Fn(&mut R),
-    ) -> Result<(), ServiceError> {
-        let changed = |old: Option<&Value>| {
-            let mut record =
-                old.and_then(|old| serde::Deserialize::deserialize(old).ok()).unwrap_or_default();
-            change(&mut record);
-            serde_json::to_value(record).ok()
-        };
-        self.change_document(principal, R::name(namespace, name), changed, Ack::Local).await
-    }
-
-    async fn change_document(
-        &self,
-        principal: &Principal,
-        name: Name,
-        change: impl Fn(Option<&Value>) -> Option<Value>,
-        ack: Ack,
-    ) -> Result<(), ServiceError> {
         let mut retries = Retries::default();
         loop {
             let (wanted, mut commit) = (name.clone(), Commit::default());
@@ -133,7 +116,6 @@ impl Agent {
                 .store
                 .read(move |reader| reader.documents.named(&wanted).next().cloned())
                 .await?;
-            let value = change(old.as_ref().map(|old| &old.value));
             match (old, &value) {
                 (Some(old), new) if old.has_conflict || new.as_ref() != Some(&old.value) => {
                     commit.replace(&old, new.as_ref())?

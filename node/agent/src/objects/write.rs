@@ -104,7 +104,7 @@ impl Write {
         !self.has_conflict && self.stored.as_ref().is_some_and(|stored| stored.body.at > time)
     }
 
-    fn check(&self, value: &[u8]) -> Result<(), Complaint> {
+    pub(super) fn check(&self, value: &[u8]) -> Result<(), Complaint> {
         // The keys of ConfigMaps and Secrets may be empty.
         if !value.is_empty() || !is_value_name(&self.name.name) {
             check_size(value)?;

@@ -1,8 +1,8 @@
 //! Confirms that this node reaches the majority of a replicated volume's voters, or of the members.
 //!
-//! The voters choose the primary, but a project's jobs and records merge by "the later one wins". A change
-//! from behind a partition would overrule the side that has the live data. A lease outlasts the start of
-//! a partition, so the voters are asked each time.
+//! The voters choose the primary, but a project's jobs merge by "the later one wins". A change from behind
+//! a partition would overrule the side that has the live data. A lease outlasts the start of a partition,
+//! so the voters are asked each time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use gossip_core::id::NodeId;
+use gossip_core::mirror::MirrorCopy;
 use hyper::Method;
 use starling_api::types::Complaint;
 use starling_core::{Core, is_deciding};
@@ -23,17 +24,27 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(15);
 /// An agent that has just started is still connecting.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Those of the newest record that are still members, with their names.
-fn voters(core: &Core, (namespace, name): &(String, String)) -> Option<Vec<(NodeId, String)>> {
+/// The id of a volume's mirror, and the newest record that a node reports of it.
+pub(crate) fn newest_report<'a>(
+    core: &'a Core,
+    (namespace, name): &(String, String),
+) -> Option<(u64, &'a MirrorCopy)> {
     let state = core.state();
-    let directory = gossip_core::mirror::directory(state.mirror_named(namespace, name)?.id);
+    let id = state.mirror_named(namespace, name)?.id;
+    let directory = gossip_core::mirror::directory(id);
     let reports = state
         .nodes()
         .filter_map(|(node, card)| Some((node, card.volumes.get(&directory)?.mirror.as_ref()?)));
     let (_, newest) =
         reports.max_by_key(|(node, report)| (report.term, report.primary == Some(**node)))?;
-    let members = newest.voters.iter().filter(|node| !state.is_out(node));
-    Some(members.map(|node| (*node, core.node_name(node))).collect())
+    Some((id, newest))
+}
+
+/// Those of the newest record that are still members, with their names.
+pub(crate) fn voters(core: &Core, volume: &(String, String)) -> Vec<(NodeId, String)> {
+    let all = newest_report(core, volume).into_iter().flat_map(|(_, report)| &report.voters);
+    let members = all.filter(|node| !core.state().is_out(node));
+    members.map(|node| (*node, core.node_name(node))).collect()
 }
 
 async fn replies(agent: &Agent, node: NodeId) -> bool {
@@ -117,16 +128,22 @@ pub(crate) async fn confirm_new_volume(
 
 /// `volume` is a namespace and a name. One that is not replicated needs no majority.
 pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(), ServiceError> {
-    let name = gossip_core::spec::reference(&volume.0, &volume.1);
-    let all = agent.store.look(move |core, _| voters(core, &volume)).await?.unwrap_or_default();
+    let key = volume.clone();
+    let all = agent.store.look(move |core, _| voters(core, &key)).await?;
     if all.is_empty() {
         return Ok(());
     }
     let needed = all.len() / 2 + 1;
-    let Err(unreachable) = poll(agent, all, Proof::Reply, |replied| replied.len() >= needed).await
-    else {
-        return Ok(());
-    };
+    let replies = poll(agent, all, Proof::Reply, |replied| replied.len() >= needed).await;
+    replies.map_err(|unreachable| no_majority(agent, &volume, &unreachable))
+}
+
+pub(crate) fn no_majority(
+    agent: &Agent,
+    (namespace, name): &(String, String),
+    unreachable: &[String],
+) -> ServiceError {
+    let name = gossip_core::spec::reference(namespace, name);
     let message = format!("{} does not reach the majority of the volume {name}", agent.facts.name);
     let complaint = Complaint::new("no_majority", message)
         .because(format!(
@@ -136,5 +153,5 @@ pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(
         .hint(format!(
             "run this there, or wait for the connection; if those nodes are gone, see `starling volume promote {name}` and `starling node rm`"
         ));
-    Err(ServiceError::conflict(complaint))
+    ServiceError::conflict(complaint)
 }

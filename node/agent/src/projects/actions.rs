@@ -9,7 +9,7 @@ use gossip_core::id::JobId;
 use gossip_core::spec::{JobSpec, Program, SERVICE_LABEL};
 use starling_api::Ack;
 use starling_api::file::project::{
-    Action, ActionReport, ActionRequest, Condition, DEPENDS_ON_LABEL, Dependencies,
+    Action, ActionReport, ActionRequest, Condition, DEPENDS_ON_LABEL, Dependencies, ProjectRecord,
     inherited_volumes, start_order,
 };
 use starling_api::frameworks::inventory::Workload;
@@ -24,6 +24,14 @@ use crate::containers::{Containers, RemoveOptions, StopOptions};
 use crate::error::validation::bad;
 use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::JobManager;
+
+/// What an action keeps from starting its services again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cancel {
+    Rollouts,
+    /// The action is part of a rollout.
+    Nothing,
+}
 
 /// Acts on single members for one caller.
 pub(super) struct Operator<'a> {
@@ -145,9 +153,7 @@ impl Operator<'_> {
                     self.containers.kill_container(self.principal, container, request.signal)
                 }))
                 .await?;
-                if let Some(job) =
-                    member.job.as_ref().filter(|_| request.signal.is_none_or(|signal| signal == 9))
-                {
+                if let Some(job) = member.job.as_ref().filter(|_| request.ends_services()) {
                     self.containers.end_on_request(self.principal, job.view.id).await?;
                 }
             }
@@ -277,8 +283,31 @@ impl Projects {
         name: &str,
         request: ActionRequest,
     ) -> Result<ActionReport, ServiceError> {
-        let (project, operator) =
-            (ProjectName::parse(principal, name)?, self.operator(principal, request.timeout_s));
+        let project = ProjectName::parse(principal, name)?;
+        let ends_project = request.action == Action::Down
+            && request.services.is_none()
+            && !request.volumes_of.is_empty();
+        let mut report = self.act(principal, project.clone(), request, Cancel::Rollouts).await?;
+        // `down -v` leaves no secret behind, and a later project of this name starts at revision 1.
+        if ends_project {
+            let forget = |record: &mut ProjectRecord| record.history = Default::default();
+            let forgotten = self.agent.change_project(principal, &project, forget).await;
+            report.notices.extend(
+                forgotten.err().map(|error| format!("the history stays: {}", error.one_line())),
+            );
+        }
+        Ok(report)
+    }
+
+    pub(super) async fn act(
+        &self,
+        principal: &Principal,
+        project: ProjectName,
+        request: ActionRequest,
+        cancel: Cancel,
+    ) -> Result<ActionReport, ServiceError> {
+        let name = &format!("{}/{}", project.namespace, project.name);
+        let operator = self.operator(principal, request.timeout_s);
         crate::peer::majority::confirm(&self.agent, project.volume()).await?;
         let mut members = self.members(principal, &project, None).await?;
         let dependencies = |member: &Member| {
@@ -337,24 +366,18 @@ impl Projects {
             );
             super::docker::check(&self.agent, home.node, start).await?;
         }
-        let key = project.clone();
-        if !starts
-            && self
-                .agent
-                .store
-                .read(move |reader| reader.project_storage(&key.namespace, &key.name).conversion)
-                .await?
-                .is_some()
-        {
-            self.agent
-                .change_project(
-                    principal,
-                    (&project.namespace, &project.name),
-                    |record: &mut starling_api::file::project::StorageRecord| {
-                        record.conversion = None
-                    },
-                )
-                .await?;
+        if !starts && cancel == Cancel::Rollouts {
+            let is_meant = |service: &str| {
+                request.ends_services()
+                    && request.services.as_ref().is_none_or(|named| named.contains(service))
+            };
+            let cancel = |record: &mut ProjectRecord| {
+                if let Some(id) = record.storage.conversion.take() {
+                    record.history.rollouts.retain(|rollout| rollout.id != id);
+                }
+                record.history.cancel(is_meant);
+            };
+            self.agent.change_project(principal, &project, cancel).await?;
         }
         let stopped = members.iter().filter(|member| starts && !member.is_live());
         for member in stopped.filter(|member| !is_superseded(member, &members)) {
@@ -366,7 +389,7 @@ impl Projects {
         if let Some(home) =
             self.known_home(&project).await?.filter(|_| request.action == Action::Down)
         {
-            self.record_home(principal, &project, (&home, None), &BTreeSet::new()).await?;
+            self.record_home(principal, &project, (&home, None), BTreeSet::new()).await?;
         }
         if !starts {
             order.reverse();

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{Options, Project, project_name};
+use starling_api::file::project::ProjectRecord;
 use starling_api::types::Complaint;
 
 use super::Projects;
@@ -21,6 +22,20 @@ impl ProjectName {
     pub(super) fn checkouts(&self, reader: Reader<'_>) -> Vec<Checkout> {
         reader.project(&self.namespace, &self.name).known_checkouts()
     }
+}
+
+pub(super) fn check_origin(
+    project: &ProjectName,
+    record: &ProjectRecord,
+    origin: Option<&Origin>,
+) -> Result<(), ServiceError> {
+    let Some(Origin { checkout, is_confirmed: false, .. }) = origin else { return Ok(()) };
+    let all = record.known_checkouts();
+    let is_own = |known: &Checkout| known.is_at(checkout) || known.shares_repository(checkout);
+    if all.is_empty() || all.iter().any(is_own) {
+        return Ok(());
+    }
+    Err(ServiceError::conflict(checkout.refusal(&project.name, &all)))
 }
 
 fn states_name(options: &Options) -> bool {
@@ -65,13 +80,7 @@ impl Projects {
         project: &ProjectName,
         origin: Option<&Origin>,
     ) -> Result<(), ServiceError> {
-        let Some(Origin { checkout, is_confirmed: false }) = origin else { return Ok(()) };
-        let all = self.checkouts(project).await?;
-        let is_own = |known: &Checkout| known.is_at(checkout) || known.shares_repository(checkout);
-        if all.is_empty() || all.iter().any(is_own) {
-            return Ok(());
-        }
-        Err(ServiceError::conflict(checkout.refusal(&project.name, &all)))
+        check_origin(project, &*self.agent.project(project).await?, origin)
     }
 
     /// Refuses a local Docker Compose in such a directory, before it sees anything of the project.
@@ -137,6 +146,7 @@ impl Projects {
             return Ok(Origin {
                 checkout: Checkout { directory, ..Checkout::default() },
                 is_confirmed,
+                commit: None,
             });
         }
         let all = self.checkouts(project).await?;
@@ -151,7 +161,7 @@ impl Projects {
                         directory,
                         ..Options::default()
                     })));
-            Origin { checkout, is_confirmed }
+            Origin { checkout, is_confirmed, commit: None }
         };
         tokio::task::spawn_blocking(inspect).await.map_err(|_cancelled| Gone)
     }

@@ -76,9 +76,10 @@ impl ComposeText {
         let unreadable =
             |_: &_, _| Err(std::io::Error::other("the agent cannot read the caller's files"));
         let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        let (model, parent) = (Some(project.model()), Some(view.summary.revision));
         let warnings = [stack.warnings.clone(), project.warnings].concat();
-        let mut request =
-            UpRequest { wait_timeout_s: Some(WAIT_S), ..stack.into_request(home, prerequisites) };
+        let request = stack.into_request(home, prerequisites);
+        let mut request = UpRequest { wait_timeout_s: Some(WAIT_S), model, parent, ..request };
         request
             .services
             .values_mut()
@@ -115,7 +116,8 @@ impl ComposeText {
         ack: Ack,
     ) -> Result<ApplyReport, ServiceError> {
         let (services, names): (Vec<_>, Vec<_>) = self.order().into_iter().unzip();
-        let mut events = projects.project_up(principal, &self.name, ack, self.request).await?;
+        let mut events =
+            projects.project_up(principal, &self.name, (ack, false), self.request).await?;
         let items =
             names.into_iter().map(|name| JobReport { name, ..JobReport::default() }).collect();
         let mut all = ApplyReport { items, warnings: self.warnings, verdict: None };
@@ -128,7 +130,9 @@ impl ComposeText {
                         .iter_mut()
                         .filter(|item| item.name == report.name)
                         .for_each(|item| item.clone_from(&report)),
-                    UpEvent::Reached { .. } => {}
+                    UpEvent::Committed { .. }
+                    | UpEvent::Removed { .. }
+                    | UpEvent::Reached { .. } => {}
                     UpEvent::Done => return Ok(all),
                     UpEvent::Failed { service, error } => {
                         let Some(at) = services.iter().position(|name| *name == service) else {

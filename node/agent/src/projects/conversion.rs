@@ -1,25 +1,18 @@
 //! Moves a project's data to where an `up` expects it: stop its users, copy, commit.
 //!
 //! The commit is one write of the project's layout. Before it the old places are live, and after it the
-//! new. The `up` stays on this node's disk until it has ended, and is repeated after a crash or a
-//! partition.
+//! new. The rollout in the project's record has the plan, so it is repeated after a crash or a partition.
 
-use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use futures::future::join_all;
-use gossip_core::spec::JobSpec;
-use serde::{Deserialize, Serialize};
+use gossip_core::spec::{JobSpec, SERVICE_LABEL};
+use serde::Deserialize;
 use starling_api::access::Role;
-use starling_api::file::project::{
-    ProjectRecord, Record, Replace, StorageRecord, UpEvent, UpRequest,
-};
+use starling_api::file::project::{ProjectRecord, Replace, StorageRecord, UpRequest};
+use starling_api::file::revision::ConversionPlan;
 use starling_api::file::storage::{self, Layout, Move, Original, Reservation};
-use starling_api::types::Complaint;
 use starling_api::volumes::replication::ReplicationRequest;
 use starling_core::view::JobState;
 
@@ -28,30 +21,23 @@ use super::actions::Operator;
 use super::inventory::{Member, ProjectName};
 use super::transfer::{Transfer, failed};
 use crate::access::Principal;
+use crate::error::ServiceError;
 use crate::error::validation::bad;
-use crate::error::{Gone, ServiceError};
 use crate::host::grants::resolve;
+use crate::objects::projects::changed_before;
 use crate::store::Reader;
 use crate::store::layouts::mounts_part;
 
-/// Below the data directory.
-const UNFINISHED: &str = "conversions";
-/// After a start, the members first report what has happened since.
-const RESUME_EVERY: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A request with the moves of data that it needs. The previous release saved it in this form.
+#[derive(Clone, Debug, Deserialize)]
 pub(super) struct Conversion {
-    id: u32,
+    /// Also that of its rollout.
+    pub(super) id: u32,
     pub(super) principal: Principal,
     pub(super) project: ProjectName,
     pub(super) request: UpRequest,
-    /// The names of the running members that it stops.
-    users: Vec<String>,
-    former_copies: Option<u8>,
-    author: Option<u32>,
-    /// The host paths that tasks have written, and that it copies into the project volume.
-    #[serde(default)]
-    written: BTreeSet<PathBuf>,
+    #[serde(flatten)]
+    pub(super) plan: ConversionPlan,
 }
 
 fn uses(spec: &JobSpec, Move { part, original, .. }: &Move) -> bool {
@@ -90,13 +76,6 @@ fn check_links(directory: &Path, moves: &[Move], layout: &Layout) -> Result<(), 
     Ok(())
 }
 
-fn superseded() -> ServiceError {
-    ServiceError::conflict(
-        Complaint::new("changed_before", "another command has changed the project")
-            .hint("try again"),
-    )
-}
-
 impl Conversion {
     /// Refuses what it can before anything stops, and provides the volume.
     pub(super) async fn plan(
@@ -110,10 +89,7 @@ impl Conversion {
             principal: principal.clone(),
             project,
             request,
-            users: Vec::new(),
-            former_copies: None,
-            author: None,
-            written: BTreeSet::new(),
+            plan: ConversionPlan::default(),
         };
         let layout = projects.layout(&this.project).await?;
         let (moves, next) = layout.plan(&this.request.parts);
@@ -127,39 +103,34 @@ impl Conversion {
         }
         projects.check_claims(principal, &this.project, &this.request.parts).await?;
         let record = this.record(projects).await?;
-        this.former_copies = record.copies;
+        this.plan.former_copies = record.copies;
         let members = projects.members(principal, &this.project, None).await?;
-        let ProjectName { namespace, name } = this.project.clone();
-        let mut written = projects
-            .agent
-            .store
-            .read(move |reader| reader.project(&namespace, &name).data_paths)
-            .await?;
+        let mut written = projects.agent.project(&this.project).await?.data_paths.clone();
         let jobs = members.iter().filter_map(|member| member.job.as_ref());
         written.extend(jobs.flat_map(|job| job.spec.written_paths()).map(str::to_owned));
         let has_run = this.request.is_imported || !written.is_empty();
         // An import that fails returns to Docker, so it moves the paths itself once it has succeeded.
         let is_moved = |path: &PathBuf| !this.request.is_imported && copies_in(&moves, path);
-        this.written = written.iter().map(PathBuf::from).filter(is_moved).collect();
+        this.plan.written = written.iter().map(PathBuf::from).filter(is_moved).collect();
         let directory =
             this.request.home.directory.as_deref().filter(|_| !moves.is_empty()).map(resolve);
-        this.author = directory
+        this.plan.author = directory
             .as_ref()
             .filter(|_| !has_run)
             .and_then(|own| Some(own.metadata().ok()?.uid()));
         directory.iter().try_for_each(|own| check_links(own, &moves, &next))?;
         if next != layout
-            || (this.former_copies.is_some() && this.former_copies != this.request.copies)
+            || (this.plan.former_copies.is_some() && this.plan.former_copies != this.request.copies)
         {
             projects.volumes.changeable(principal, &this.project.qualified_volume()).await?;
         }
-        this.users = this.users(projects, &moves).await?.iter().map(Member::name).collect();
+        this.plan.users = this.users(projects, &moves).await?.iter().map(Member::name).collect();
         // It takes over from an interrupted conversion.
         let is_left = |member: &&Member| {
             record.conversion.is_some()
                 && member.job.iter().any(|job| job.view.state == JobState::Stopped)
         };
-        this.users.extend(members.iter().filter(is_left).map(Member::name));
+        this.plan.users.extend(members.iter().filter(is_left).map(Member::name));
         // Once the data has moved, the old services cannot start again.
         for service in this.request.services.values().filter(|_| this.stops_services()) {
             super::replace::check_ports(projects, &members, &service.spec).await?;
@@ -182,7 +153,7 @@ impl Conversion {
     }
 
     pub(super) fn stops_services(&self) -> bool {
-        !self.users.is_empty()
+        !self.plan.users.is_empty()
     }
 
     fn transfer<'a>(&'a self, projects: &'a Projects) -> Transfer<'a> {
@@ -191,29 +162,20 @@ impl Conversion {
             principal: &self.principal,
             project: &self.project,
             home: self.request.home.node,
-            author: self.author,
+            author: self.plan.author,
         }
     }
 
-    async fn record(&self, projects: &Projects) -> Result<StorageRecord, Gone> {
-        let project = self.project.clone();
-        projects
-            .agent
-            .store
-            .read(move |reader| reader.project_storage(&project.namespace, &project.name))
-            .await
+    async fn record(&self, projects: &Projects) -> Result<StorageRecord, ServiceError> {
+        Ok(projects.agent.project(&self.project).await?.storage.clone())
     }
 
-    async fn change<R: Record>(
+    async fn change(
         &self,
         projects: &Projects,
-        change: impl Fn(&mut R),
+        change: impl Fn(&mut ProjectRecord),
     ) -> Result<(), ServiceError> {
-        let _alone = projects.recording.lock().await;
-        projects
-            .agent
-            .change_project(&self.principal, (&self.project.namespace, &self.project.name), change)
-            .await
+        projects.agent.change_project(&self.principal, &self.project, change).await
     }
 
     /// The running members that use the data. It fails if the request would not replace one of its users.
@@ -242,6 +204,10 @@ impl Conversion {
         };
         for spec in projects.agent.store.read(live).await? {
             let is_own = spec.project() == Some(&self.project.name);
+            let service = spec.labels.get(SERVICE_LABEL).filter(|_| is_own);
+            if service.is_some_and(|service| self.request.orphans.contains(service)) {
+                continue;
+            }
             let request =
                 spec.project_service().and_then(|(_, service)| self.request.services.get(service));
             let is_shared = |step: &&Move| {
@@ -278,36 +244,15 @@ impl Conversion {
         Ok(members)
     }
 
-    fn file(&self, projects: &Projects) -> PathBuf {
-        projects.agent.facts.data.join(UNFINISHED).join(self.id.to_string())
-    }
-
-    /// Also cancels any earlier conversion.
-    pub(super) async fn begin(&self, projects: &Projects) -> Result<(), ServiceError> {
-        if self.stops_services() {
-            let (this, path) = (self.clone(), self.file(projects));
-            let save = move || -> io::Result<()> {
-                let directory = path.with_file_name("");
-                DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-                let mut file = File::create(path)?;
-                file.write_all(&serde_json::to_vec(&this)?)?;
-                Ok(rustix::fs::syncfs(file)?)
-            };
-            let saved = tokio::task::spawn_blocking(save).await.map_err(|_cancelled| Gone)?;
-            saved.map_err(|error| crate::volumes::disk_error(&projects.volumes, &error))?;
-        }
-        let copies = self.request.copies.or(self.former_copies).filter(|copies| *copies > 1);
-        let (old, id) = (self.record(projects).await?, self.stops_services().then_some(self.id));
+    /// Notes it in the record of its commit. This cancels any earlier conversion.
+    pub(super) fn begin(&self, projects: &Projects, record: &mut StorageRecord) {
         let is_local_admin = self.principal.role == Role::Admin
             && self.principal.host_user.is_some()
             && self.request.home.node == projects.agent.facts.node;
-        let change = |record: &mut StorageRecord| {
-            (record.copies, record.conversion) = (copies, id);
-            record.note_parts(&self.request.parts, is_local_admin);
-        };
-        let mut new = old.clone();
-        change(&mut new);
-        if new == old { Ok(()) } else { self.change(projects, change).await }
+        record.copies =
+            self.request.copies.or(self.plan.former_copies).filter(|copies| *copies > 1);
+        record.conversion = self.stops_services().then_some(self.id);
+        record.note_parts(&self.request.parts, is_local_admin);
     }
 
     /// Returns notices. After a failure the old services run again.
@@ -317,7 +262,7 @@ impl Conversion {
         operator: &Operator<'_>,
     ) -> Result<Vec<String>, ServiceError> {
         let mut notices = self.commit(projects, operator).await?;
-        for path in &self.written {
+        for path in &self.plan.written {
             notices.extend(self.transfer(projects).set_aside(path, &self.request.home).await);
         }
         Ok(notices)
@@ -338,12 +283,11 @@ impl Conversion {
         let _alone = projects.converting.lock().await;
         let result = self.copy(projects, operator).await;
         if result.is_err() && self.record(projects).await?.conversion == Some(self.id) {
-            self.change(projects, |record: &mut StorageRecord| record.copies = self.former_copies)
-                .await?;
+            self.change(projects, |record| record.storage.copies = self.plan.former_copies).await?;
             let members = projects.members(&self.principal, &self.project, None).await?;
             for member in members
                 .iter()
-                .filter(|member| !member.is_removed && self.users.contains(&member.name()))
+                .filter(|member| !member.is_removed && self.plan.users.contains(&member.name()))
             {
                 if let Err(error) = operator.start(member).await {
                     return result.map_err(|first| {
@@ -393,22 +337,24 @@ impl Conversion {
                     .map(Original::to_string),
             );
         }
-        let is_cancelled =
-            self.stops_services() && self.record(projects).await?.conversion != Some(self.id);
         // A service that was started meanwhile may have written what the copies lack.
-        if is_cancelled
-            || jobs().await?.iter().any(|job| !before.contains(job))
+        if jobs().await?.iter().any(|job| !before.contains(job))
             || projects.layout(&self.project).await? != layout
         {
-            return Err(superseded());
+            return Err(changed_before(&self.project));
         }
-        self.change(projects, |record: &mut StorageRecord| record.layout = next.clone()).await?;
-        // The commit stands. A path that stays listed only makes backups larger.
-        let _listed = self
-            .change(projects, |record: &mut ProjectRecord| {
-                record.data_paths.retain(|path| !copies_in(&moves, path.as_ref()))
-            })
-            .await;
+        let stored = self.record(projects).await?.layout;
+        let commit = |record: &mut ProjectRecord| {
+            let is_cancelled = self.stops_services() && record.storage.conversion != Some(self.id);
+            if !is_cancelled && record.storage.layout == stored {
+                record.storage.layout = next.clone();
+                record.data_paths.retain(|path| !copies_in(&moves, path.as_ref()));
+            }
+        };
+        self.change(projects, commit).await?;
+        if self.record(projects).await?.layout != next {
+            return Err(changed_before(&self.project));
+        }
         let notice = format!(
             "these outdated copies are kept until you delete them: {}",
             outdated.join(", ")
@@ -416,38 +362,9 @@ impl Conversion {
         Ok(Vec::from_iter((!outdated.is_empty() && !self.request.is_imported).then_some(notice)))
     }
 
-    /// Repeats the `up` once its volume is available, unless another command has taken over.
-    pub(super) async fn resume(&self, projects: &Projects) -> Result<(), ServiceError> {
-        loop {
-            tokio::time::sleep(RESUME_EVERY).await;
-            let is_available = projects.tree(&self.principal, &self.project).await.is_ok();
-            if self.record(projects).await?.conversion != Some(self.id) {
-                let _absent = fs::remove_file(self.file(projects));
-                return Ok(());
-            } else if is_available {
-                break;
-            }
-        }
-        let mut events = projects.roll_out(self.clone(), Default::default(), Vec::new());
-        while let Some(event) = events.recv().await {
-            if let UpEvent::Failed { error, .. } = event {
-                let (project, error) = (&self.project.name, error.one_line());
-                tracing::warn!(project, error, "cannot finish the conversion");
-            }
-        }
-        Ok(())
-    }
-
     /// Ends the replication of a project with one copy. Returns a notice.
     pub(super) async fn finish(&self, projects: &Projects) -> Result<Option<String>, ServiceError> {
         let record = self.record(projects).await?;
-        if record.conversion == Some(self.id) {
-            self.change(projects, |record: &mut StorageRecord| {
-                _ = record.conversion.take_if(|id| *id == self.id)
-            })
-            .await?;
-        }
-        let _absent = fs::remove_file(self.file(projects));
         if record.copies.is_some()
             || record.conversion.is_some_and(|id| id != self.id)
             || projects.volumes.mirror(&self.project.volume()).await?.is_none()
@@ -467,19 +384,4 @@ impl Conversion {
             ),
         }))
     }
-}
-
-/// Repeats each `up` that a crash has interrupted.
-pub(crate) async fn resume(projects: Projects) -> Result<(), ServiceError> {
-    let directory = projects.agent.facts.data.join(UNFINISHED);
-    for path in Vec::from_iter(
-        directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
-    ) {
-        match fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Conversion>(&json).ok())
-        {
-            Some(conversion) => conversion.resume(&projects).await?,
-            None => _ = fs::remove_file(path),
-        }
-    }
-    Ok(())
 }

@@ -7,9 +7,9 @@ use gossip_core::container::is_guarded;
 use gossip_core::id::NodeId;
 use gossip_core::spec::PROJECT_LABEL;
 use starling_api::access::Role;
-use starling_api::file::checkout::Origin;
+use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{seed_volume, unseed_steps};
-use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home, Hostnames, ProjectRecord};
+use starling_api::file::project::{DIRECTORY_LABEL, FILES_LABEL, Home, ProjectRecord};
 use starling_api::frameworks::docker::job::{JobNames, translate};
 use starling_api::frameworks::docker::{Record, text};
 use starling_api::types::Complaint;
@@ -21,6 +21,25 @@ use crate::error::ServiceError;
 use crate::host::grants::{Grants, paths};
 use crate::host::launch::request::check_flags;
 use crate::jobs::grants::denial;
+
+/// What an `up` tells of its project's home.
+pub(super) struct HomeUpdate {
+    home: Home,
+    checkout: Option<Checkout>,
+    data_paths: BTreeSet<String>,
+    definitions: Option<BTreeSet<String>>,
+}
+
+impl HomeUpdate {
+    pub(super) fn apply(&self, record: &mut ProjectRecord) {
+        if let Some(checkout) = &self.checkout {
+            record.checkouts = record.known_checkouts();
+            checkout.add_to(&mut record.checkouts);
+        }
+        record.note_up(&self.home, &self.data_paths);
+        self.definitions.iter().for_each(|found| record.definitions.clone_from(found));
+    }
+}
 
 impl Projects {
     pub(super) async fn known_home(
@@ -75,16 +94,13 @@ impl Projects {
         )
     }
 
-    pub(super) async fn record_home(
+    /// Finds the files that define the project, if they are on this node.
+    pub(super) async fn home_update(
         &self,
         principal: &Principal,
-        project: &ProjectName,
-        (home, origin): (&Home, Option<Origin>),
-        data_paths: &BTreeSet<String>,
-    ) -> Result<(), ServiceError> {
-        // Docker Compose creates its containers in parallel.
-        let _alone = self.recording.lock().await;
-        self.check_origin(project, origin.as_ref()).await?;
+        (home, origin): (&Home, Option<&Origin>),
+        data_paths: BTreeSet<String>,
+    ) -> HomeUpdate {
         let local = principal
             .host_user
             .zip(home.directory.clone())
@@ -96,34 +112,22 @@ impl Projects {
             })
         };
         let definitions = tokio::task::spawn_blocking(find).await.ok().flatten();
-        self.agent
-            .change_project(
-                principal,
-                (&project.namespace, &project.name),
-                |record: &mut ProjectRecord| {
-                    if let Some(Origin { checkout, .. }) = &origin {
-                        record.checkouts = record.clone().known_checkouts();
-                        checkout.add_to(&mut record.checkouts);
-                    }
-                    record.note_up(home, data_paths);
-                    definitions.iter().for_each(|found| record.definitions.clone_from(found));
-                },
-            )
-            .await
+        let checkout = origin.map(|origin| origin.checkout.clone());
+        HomeUpdate { home: home.clone(), checkout, data_paths, definitions }
     }
 
-    pub(super) async fn record_hostnames(
+    pub(super) async fn record_home(
         &self,
         principal: &Principal,
         project: &ProjectName,
-        hostnames: &Hostnames,
+        (home, origin): (&Home, Option<&Origin>),
+        data_paths: BTreeSet<String>,
     ) -> Result<(), ServiceError> {
-        if hostnames.is_empty() {
-            return Ok(());
-        }
+        // Docker Compose creates its containers in parallel.
         let _alone = self.recording.lock().await;
-        let add = |record: &mut ProjectRecord| record.hostnames.extend(hostnames.clone());
-        self.agent.change_project(principal, (&project.namespace, &project.name), add).await
+        self.check_origin(project, origin).await?;
+        let update = self.home_update(principal, (home, origin), data_paths).await;
+        self.agent.change_project(principal, project, |record| update.apply(record)).await
     }
 
     /// Makes a new container of a project mean the home node and its directory. Docker Compose removes
@@ -164,13 +168,7 @@ impl Projects {
                 true => BTreeSet::new(),
                 false => self.known_paths(&project).await?,
             };
-            record.change_binds(|source| {
-                home.path_for(&checkout, source.as_ref(), &known).filter(|moved| {
-                    let is_relative = Path::new(source).starts_with(&checkout)
-                        || (known.contains(moved) && !known.contains(source));
-                    is_relative && Path::new(moved) != Path::new(source)
-                })
-            });
+            record.change_binds(|source| home.relative_path(&checkout, source.as_ref(), &known));
         }
         (record.node, record.prefers_node) = (home.node.to_string(), true);
         let (spec, _) = translate(
@@ -212,7 +210,7 @@ impl Projects {
                 super::preflight::check_successor(&self.agent, spec, &old).await?;
             }
         }
-        self.record_home(principal, &project, (&home, origin), &data_paths).await
+        self.record_home(principal, &project, (&home, origin.as_ref()), data_paths).await
     }
 
     /// The directory would silently stand in for the volume that has the data.

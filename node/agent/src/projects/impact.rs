@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use gossip_core::id::NodeId;
 use gossip_core::moment::WallTime;
 use gossip_core::spec::{JobSpec, reference};
-use starling_api::file::project::{ProjectRecord, StorageRecord};
 use starling_api::types::impact::{Impact, ImpactQuery, JobImpact, LostData, NodeImpact, Verdict};
 use starling_api::volumes::backups::BackupStatus;
 use starling_core::Core;
@@ -35,10 +34,10 @@ pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> I
 /// The host paths of a node that jobs write or projects have written, each with its namespace.
 pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(String, String)> {
     let mut all = BTreeSet::new();
-    for (project, record) in ProjectName::records::<ProjectRecord>(reader)
+    for (project, record) in ProjectName::records(reader)
         .filter(|(_, record)| record.home.as_ref().is_some_and(|home| home.node == node))
     {
-        all.extend(record.data_paths.into_iter().map(|path| (project.namespace.clone(), path)));
+        all.extend(record.data_paths.iter().map(|path| (project.namespace.clone(), path.clone())));
     }
     for job in reader.list(Ended::Hidden, |spec| spec.written_paths().next().is_some()) {
         let paths = job
@@ -54,8 +53,8 @@ pub(crate) fn written_paths(reader: Reader<'_>, node: NodeId) -> BTreeSet<(Strin
 impl ProjectName {
     /// `None` if nothing of it runs.
     pub(super) fn verdict(&self, reader: Reader<'_>, impact: &Impact) -> Option<Verdict> {
-        if reader.project_storage(&self.namespace, &self.name).conversion.is_some() {
-            let text = "is being converted; fix: wait, or repeat `starling compose up` if its node was lost".to_owned();
+        if self.record(reader).storage.conversion.is_some() {
+            let text = "is being converted; fix: wait, or repeat `starling compose up` if its home was lost".to_owned();
             return Some(Verdict { survives: false, pending: true, text });
         }
         let is_own = |job: &JobImpact| {
@@ -71,7 +70,7 @@ pub(crate) fn conditions(reader: Reader<'_>) -> Vec<Condition> {
         (of_jobs(core, None, &Planned::default()), core.volume_views())
     });
     let replicated =
-        ProjectName::records::<StorageRecord>(reader).filter(|(_, record)| record.copies > Some(1));
+        ProjectName::records(reader).filter(|(_, record)| record.storage.copies > Some(1));
     let condition = |project: ProjectName| {
         let (impact, volumes) = &*facts;
         let own = volumes

@@ -45,12 +45,7 @@ impl ProjectName {
             .jobs()
             .filter(|(_, intent)| !intent.removed)
             .filter_map(|(job, _)| Some(state.spec_of(job)?.1));
-        specs
-            .filter(|spec| caller.sees(&spec.namespace))
-            .filter_map(|spec| {
-                Some(Self { namespace: spec.namespace.clone(), name: spec.project()?.to_owned() })
-            })
-            .collect()
+        specs.filter(|spec| caller.sees(&spec.namespace)).filter_map(Self::of_job).collect()
     }
 
     fn jobs(&self, reader: Reader<'_>, service: Option<&str>) -> Vec<Workload> {
@@ -76,13 +71,14 @@ impl ProjectName {
         reader
             .project(&self.namespace, &self.name)
             .home
+            .clone()
             .or_else(pinned)
             .filter(|home| !reader.core.state().is_out(&home.node))
     }
 
     /// The host paths that its jobs mount, or have written.
     pub(super) fn paths(&self, reader: Reader<'_>) -> BTreeSet<String> {
-        let mut all = reader.project(&self.namespace, &self.name).data_paths;
+        let mut all = reader.project(&self.namespace, &self.name).data_paths.clone();
         for job in self.jobs(reader, None) {
             all.extend(job.spec.binds().map(|(path, _)| path.to_owned()));
         }
@@ -96,7 +92,7 @@ impl ProjectName {
         caller: &Principal,
         service: Option<&str>,
     ) -> Vec<Member> {
-        let removed = reader.project(&self.namespace, &self.name).removed;
+        let removed = &self.record(reader).removed;
         let of_job = |job: Workload| {
             let lost_container = job.label(CONTAINER_LABEL).is_some()
                 && reader.documents.owner_of(&job.spec).is_none();
@@ -140,7 +136,8 @@ impl ProjectName {
             if is_new { reader.core.state().cluster_settings().compose_copies } else { 1 };
         ProjectSummary {
             name: self.name.clone(),
-            copies: reader.project_storage(&self.namespace, &self.name).copies.or(Some(default)),
+            copies: record.storage.copies.or(Some(default)),
+            revision: record.history.number(),
             verdict: None,
             namespace: self.namespace.clone(),
             home,

@@ -3,15 +3,15 @@
 use gossip_core::id::NodeId;
 use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, PROJECT_LABEL};
+use starling_api::file::project::ProjectRecord;
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
-use starling_api::frameworks::document::{Collection, Name};
-
 use starling_api::types::Complaint;
 use starling_api::volumes::{CreateVolume, VolumesQuery};
 use starling_core::effect::Ack;
 use starling_core::view::volume_views::VolumeView;
 
 use super::Projects;
+use super::inventory::ProjectName;
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 
@@ -72,25 +72,16 @@ impl Projects {
         principal: &Principal,
         needs: ProfileNeeds,
     ) -> Result<(), ServiceError> {
-        let value = (!needs.is_empty()).then(|| serde_json::json!(needs));
-        let ProfileNeeds { namespace, project, .. } = &needs;
-        if value.is_some() {
-            starling_api::job::namespace(namespace)
-                .map_err(|why| crate::error::validation::bad(why.to_string()))?;
-            gossip_core::object_ref::check_object_name(project)
-                .map_err(crate::error::validation::bad)?;
-            principal.check_namespace(namespace)?;
-        } else if !principal.sees(namespace) {
-            return Ok(());
-        }
-        self.agent
-            .set_document(
-                principal,
-                Name::new(Collection::Projects, namespace, project),
-                value,
-                Ack::Local,
-            )
-            .await
+        let project =
+            ProjectName::parse(principal, &format!("{}/{}", needs.namespace, needs.project));
+        let needs = Some(needs).filter(|needs| !needs.is_empty());
+        // Nothing is recorded under an invalid name.
+        let project = match project {
+            Err(_) if needs.is_none() => return Ok(()),
+            project => project?,
+        };
+        let set = |record: &mut ProjectRecord| record.profiles = needs.clone().unwrap_or_default();
+        self.agent.change_project(principal, &project, set).await
     }
 
     async fn provide_volume(

@@ -3,12 +3,12 @@
 //! Invariant: the old containers have stopped before the new job is stored, and are removed only after.
 
 use gossip_core::id::JobId;
-use gossip_core::spec::{CONTAINER_LABEL, JobKind, JobSpec};
+use gossip_core::spec::{CONTAINER_LABEL, GroupSpec, JobKind, JobSpec};
 use starling_api::deploy::{Done, JobReport, are_alike, runs_alike};
 use starling_api::file::project::{DEPENDS_ON_LABEL, ProjectJob, Replace, container_number};
 use starling_api::types::{Change, Complaint, Submission};
 use starling_core::Core;
-use starling_core::effect::Ack;
+use starling_core::effect::{Ack, Now};
 
 use super::actions::Operator;
 use super::inventory::Member;
@@ -17,6 +17,9 @@ use crate::error::ServiceError;
 use crate::jobs::Completion;
 use crate::peer::host_ports;
 use crate::store::admission::Port;
+
+/// After this many runs of one job, a changed service gets a new job, and their logs go.
+const RUNS_MAX: usize = 100;
 
 pub(super) struct Replacement<'a> {
     pub(super) projects: &'a Projects,
@@ -27,6 +30,17 @@ pub(super) struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
+    /// Like `apply`, for a service that has this spec already.
+    pub(super) fn keep(&self, spec: &JobSpec) -> (JobReport, Vec<JobId>) {
+        let views: Vec<_> = self.members.iter().filter_map(Member::view).collect();
+        let own = views.first().and_then(|first| ProjectJob::current(&views, &first.service));
+        let (job, done) = (own.map(|own| own.view.id), Some(Done::Started));
+        (
+            JobReport { name: spec.reference(), job, done, ..JobReport::default() },
+            Vec::from_iter(job),
+        )
+    }
+
     /// Returns the report, and the jobs that now run the service.
     pub(super) async fn apply(
         &self,
@@ -110,15 +124,16 @@ impl Replacement<'_> {
                     self.members.iter().map(|member| self.operator.stop(member, Some(&spec))),
                 )
                 .await?;
-                Some(match old.filter(|old| keeps_layer || old.spec.has_anonymous_volumes()) {
+                let stays = match old {
+                    Some(old) if keeps_layer || old.spec.has_anonymous_volumes() => true,
+                    Some(old) => self.stays_in_place(old, &spec).await?,
+                    None => false,
+                };
+                Some(match old.filter(|_| stays) {
                     Some(old) => {
                         let id = old.view.id;
-                        let last = self
-                            .projects
-                            .agent
-                            .store
-                            .look(move |core, _| core.state().lineage(&id).pop())
-                            .await?;
+                        let last = move |core: &Core, _| core.state().lineage(&id).pop();
+                        let last = self.projects.agent.store.look(last).await?;
                         jobs.continue_job(
                             principal,
                             last.unwrap_or(id),
@@ -138,6 +153,40 @@ impl Replacement<'_> {
         );
         let running = Vec::from_iter(report.job);
         Ok((report, running))
+    }
+
+    /// Whether the new version may continue the old job. It then waits for the node of that one.
+    async fn stays_in_place(&self, old: &ProjectJob, new: &JobSpec) -> Result<bool, ServiceError> {
+        let place = |spec: &JobSpec| {
+            let of_group = |group: &GroupSpec| {
+                let volumes = Vec::from_iter(group.volumes().map(|(name, _)| name.to_owned()));
+                (
+                    group.constraints.clone(),
+                    group.prefers,
+                    group.ask(),
+                    group.joins().map(str::to_owned),
+                    volumes,
+                )
+            };
+            let has_neighbours =
+                spec.groups.iter().any(|group| group.neighbours().next().is_some());
+            (!has_neighbours).then(|| Vec::from_iter(spec.groups.iter().map(of_group)))
+        };
+        if old.is_removed
+            || old.earlier.len() >= RUNS_MAX
+            || !old.spec.is_compose_service()
+            || place(new).is_none()
+            || place(&old.spec) != place(new)
+        {
+            return Ok(false);
+        }
+        let nodes = Vec::from_iter(old.tasks.iter().filter_map(|task| task.view.node));
+        let take_work = move |core: &Core, now: Now| {
+            let mut views = core.node_views(now.moment);
+            views.retain(|view| !(view.declines || view.cordoned || core.is_lost(&view.id)));
+            nodes.iter().all(|node| views.iter().any(|view| view.id == *node))
+        };
+        Ok(self.projects.agent.store.look(take_work).await?)
     }
 
     /// Starts the first `count` containers of Docker Compose, and stops the others.

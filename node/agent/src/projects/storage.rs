@@ -6,7 +6,7 @@ use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{JobSpec, Program};
 use starling_api::file::project::{
-    ActionRequest, ProjectJob, ServiceRequest, StorageRecord, inherited_volumes,
+    ActionRequest, ProjectJob, ProjectRecord, ServiceRequest, inherited_volumes,
 };
 use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservation};
 use starling_api::types::Complaint;
@@ -155,7 +155,7 @@ impl Projects {
         wanted: Reservation,
     ) -> Result<VolumeReport, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
-        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
+        self.agent.current_project(&project, false).await?;
         self.reserve(principal, &project, self.project_home(principal, name).await?, wanted)
             .await?;
         Ok(VolumeReport { volumes: vec![project.qualified_volume()], notices: Vec::new() })
@@ -195,13 +195,8 @@ impl Projects {
             Some(_) => self.volumes.update_volume(principal, &name, request).await.map(drop),
             None => {
                 self.volumes.changeable(principal, &name).await?;
-                self.agent
-                    .change_project(
-                        principal,
-                        (&project.namespace, &project.name),
-                        |record: &mut StorageRecord| record.layout = Layout::default(),
-                    )
-                    .await?;
+                let forget = |record: &mut ProjectRecord| record.storage.layout = Layout::default();
+                self.agent.change_project(principal, project, forget).await?;
                 self.volumes.declare_replication(principal, &name, request, home).await
             }
         };
@@ -298,13 +293,8 @@ impl Projects {
             drop(self.tree(principal, project).await?.run(Operation::Remove(part.clone())).await?);
             // A named volume's original may still exist, and must not return.
             if part.starts_with(ProjectVolume::ANONYMOUS) {
-                self.agent
-                    .change_project(
-                        principal,
-                        (&project.namespace, &project.name),
-                        |record: &mut StorageRecord| _ = record.layout.0.remove(&part),
-                    )
-                    .await?;
+                let forget = |record: &mut ProjectRecord| _ = record.storage.layout.0.remove(&part);
+                self.agent.change_project(principal, project, forget).await?;
             }
         }
         Ok(notices)

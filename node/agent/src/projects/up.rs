@@ -1,64 +1,31 @@
-//! `up` of a Compose project: checks all services, then applies each once its dependencies allow.
+//! `up` of a Compose project: checks all that a request affects, commits it, and starts its rollout.
 //!
-//! Invariant: a failure or a client that leaves ends only waits. A replacement that has begun is completed.
+//! Invariant: a request that is refused has changed no service, secret or config.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join_all;
-use gossip_core::id::JobId;
-use gossip_core::spec::{JobSpec, OWNER_LABELS};
-use starling_api::deploy::Done;
+use gossip_core::object::Kind;
+use gossip_core::spec::OWNER_LABELS;
 use starling_api::file::JOBS_MAX;
-use starling_api::file::project::{
-    Condition, ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest,
-};
+use starling_api::file::project::{ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest};
+use starling_api::file::resources::{Prerequisites, ProfileNeeds};
 use starling_api::file::storage::{FILES, is_within};
-use starling_api::frameworks::inventory::Workload;
-use starling_api::types::Complaint;
 use starling_api::volumes::VolumesQuery;
 use starling_core::effect::Ack;
-use tokio::sync::{SetOnce, mpsc};
-use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::mpsc;
 
-use super::actions::Operator;
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
-use super::replace::{Replacement, port_taken};
-use super::{Projects, preflight, progress};
+use super::revisions::{Committed, Purpose};
+use super::rollout::Run;
+use super::{Projects, preflight};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::error::validation::{bad, check};
 use crate::host::dockerd::Start;
 use crate::images::manage;
 use crate::jobs::{grants, take};
-use crate::store::admission::Port;
-
-const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-const EVENTS_WAITING: usize = 64;
-
-/// One run of `up`.
-struct Rollout<'a> {
-    projects: &'a Projects,
-    project: ProjectName,
-    operator: Operator<'a>,
-    ack: Ack,
-    deadline: Instant,
-    events: mpsc::Sender<UpEvent>,
-    /// Set at the first failure.
-    failed: CancellationToken,
-    /// Unset once a conversion has stopped services, which must all start again.
-    needs_client: bool,
-    applied: BTreeMap<String, SetOnce<Applied>>,
-}
-
-struct Applied {
-    name: String,
-    jobs: Vec<JobId>,
-    is_changed: bool,
-}
 
 impl Projects {
     /// What can be refused without a change is refused by this call. The rest is reported as it happens.
@@ -66,32 +33,103 @@ impl Projects {
         &self,
         principal: &Principal,
         name: &str,
-        ack: Ack,
+        (ack, is_check): (Ack, bool),
         mut request: UpRequest,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
-        crate::peer::majority::confirm(&self.agent, project.volume()).await?;
-        let origin = request.origin.take();
-        self.check_origin(&project, origin.as_ref()).await?;
-        self.check_home(principal, &project, &request.home, request.moves_home).await?;
-        let mut warnings = self.check_data(principal, &project, &request).await?;
-        warnings.extend(self.prepare(principal, &project, &mut request).await?);
-        let (prerequisites, mut profiles) =
-            (std::mem::take(&mut request.prerequisites), std::mem::take(&mut request.profiles));
-        (profiles.namespace, profiles.project) = (project.namespace.clone(), project.name.clone());
-        let conversion =
-            Box::pin(Conversion::plan(self, principal, project.clone(), request)).await?;
-        let UpRequest { home, services, hostnames, .. } = &conversion.request;
-        self.record_profiles(principal, profiles).await?;
-        self.provide(principal, ack, prerequisites, (Some(project.name.clone()), home.node))
-            .await?;
-        let data_paths = services.values().flat_map(|service| service.spec.written_paths());
-        let data_paths = data_paths.map(str::to_owned).collect();
-        self.record_home(principal, &project, (home, origin), &data_paths).await?;
-        self.record_hostnames(principal, &project, hostnames).await?;
-        conversion.begin(self).await?;
-        Ok(self.roll_out(conversion, ack, warnings))
+        self.catch_up(&project, request.moves_home).await?;
+        if !is_check {
+            return self.deploy(principal, project, (request, Purpose::Up), ack).await;
+        }
+        Box::pin(self.review(principal, &project, &mut request, &Purpose::Up)).await?;
+        let (events, receiver) = mpsc::channel(1);
+        let _has_room = events.try_send(UpEvent::Done);
+        Ok(receiver)
+    }
+
+    pub(super) async fn deploy(
+        &self,
+        principal: &Principal,
+        project: ProjectName,
+        (mut request, purpose): (UpRequest, Purpose),
+        ack: Ack,
+    ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
+        let warnings = Box::pin(self.review(principal, &project, &mut request, &purpose)).await?;
+        let Prerequisites { networks, volumes, .. } = request.prerequisites.clone();
+        let place = (Some(project.name.clone()), request.home.node);
+        let conversion = Box::pin(Conversion::plan(self, principal, project, request)).await?;
+        // The rollout stores the secrets and configs, because a new value restarts their users.
+        self.provide(
+            principal,
+            ack,
+            Prerequisites { networks, volumes, ..Default::default() },
+            place,
+        )
+        .await?;
+        let claim = self.running.claim(conversion.id);
+        let Committed { revision, is_tracked } =
+            Box::pin(self.commit(&conversion, &purpose, ack)).await?;
+        let makes = revision.as_ref().map(|revision| revision.number);
+        let committed = revision.filter(|_| conversion.request.model.is_some());
+        let first = committed.map(|revision| UpEvent::Committed { revision: revision.into() });
+        let warnings = warnings.into_iter().map(|message| UpEvent::Warning { message });
+        let claim = claim.filter(|_| is_tracked);
+        let run = Run { conversion, claim, makes, applied: Default::default(), ack };
+        Ok(self.roll_out(run, warnings.chain(first).collect()))
+    }
+
+    /// Completes the request, unless something refuses it. Returns warnings.
+    async fn review(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        request: &mut UpRequest,
+        purpose: &Purpose,
+    ) -> Result<Vec<String>, ServiceError> {
+        self.check_origin(project, request.origin.as_ref()).await?;
+        self.check_home(principal, project, &request.home, request.moves_home).await?;
+        let mut warnings = self.check_data(principal, project, request).await?;
+        self.check_affected(principal, project, request).await?;
+        warnings.extend(self.prepare(principal, project, request).await?);
+        self.draft(project, request, purpose).await?;
+        let profiles = std::mem::take(&mut request.profiles);
+        if !profiles.is_empty() {
+            let ProjectName { namespace, name } = project.clone();
+            request.profiles = ProfileNeeds { namespace, project: name, ..profiles };
+        }
+        Ok(warnings)
+    }
+
+    /// Applies admission to the jobs and values that the request replaces or removes.
+    async fn check_affected(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        request: &UpRequest,
+    ) -> Result<(), ServiceError> {
+        let members = self.members(principal, project, None).await?;
+        let is_affected = |member: &&Member| {
+            request.orphans.contains(member.service())
+                || (!member.is_one_off() && request.services.contains_key(member.service()))
+        };
+        let jobs = members
+            .iter()
+            .filter(is_affected)
+            .filter_map(|member| Some(member.job.as_ref()?.view.id));
+        let jobs = Vec::from_iter(jobs);
+        self.agent
+            .admission(principal, move |rules| {
+                jobs.iter().try_for_each(|job| rules.existing_job(job))
+            })
+            .await??;
+        let Prerequisites { secrets, configs, .. } = &request.prerequisites;
+        for (kind, objects) in [(Kind::Secret, secrets), (Kind::Config, configs)] {
+            for object in objects {
+                self.objects.check_put(principal, kind, object).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a second writer, and warns of services that would start without their data.
@@ -108,12 +146,8 @@ impl Projects {
         let mut start = Start::of(&view, &request.home, &specs, &request.parts);
         start.is_import = request.is_imported;
         let mut warnings = super::docker::check(&self.agent, request.home.node, start).await?;
-        let (key, volume) = (project.clone(), project.volume().1);
-        let recorded = self
-            .agent
-            .store
-            .read(move |reader| reader.project_storage(&key.namespace, &key.name).layout)
-            .await?;
+        let (record, volume) = (self.agent.project(project).await?, project.volume().1);
+        let recorded = &record.storage.layout;
         let is_used = |part: &str| {
             request.parts.keys().any(|own| is_within(own, part) || is_within(part, own))
         };
@@ -127,61 +161,6 @@ impl Projects {
             warnings.push(format!("the live data of {unused} in the volume {volume} is not mounted; to rename a directory, first run `up --copies 1` with its old name"));
         }
         Ok(warnings)
-    }
-
-    pub(super) fn roll_out(
-        &self,
-        conversion: Conversion,
-        ack: Ack,
-        warnings: Vec<String>,
-    ) -> mpsc::Receiver<UpEvent> {
-        let UpRequest { wait_timeout_s, stop_timeout_s, .. } = conversion.request;
-        let limit = wait_timeout_s
-            .filter(|seconds| *seconds > 0)
-            .map_or(WAIT_MAX, |seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));
-        let ((events, receiver), projects) = (mpsc::channel(EVENTS_WAITING), self.clone());
-        let run = async move {
-            let services = conversion.request.services.clone();
-            let mut rollout = Rollout {
-                projects: &projects,
-                project: conversion.project.clone(),
-                operator: projects.operator(&conversion.principal, stop_timeout_s),
-                ack,
-                deadline: Instant::now(),
-                events,
-                failed: CancellationToken::new(),
-                needs_client: !conversion.stops_services(),
-                applied: services.keys().map(|name| (name.clone(), SetOnce::new())).collect(),
-            };
-            rollout.warn(warnings).await;
-            let end = match Box::pin(conversion.run(&projects, &rollout.operator)).await {
-                // The copy may have taken long, and the user has done something else by now.
-                Ok(_) if rollout.needs_client && rollout.events.is_closed() => UpEvent::Done,
-                Ok(notices) => {
-                    rollout.warn(notices).await;
-                    rollout.deadline = Instant::now() + limit;
-                    rollout.run(services).await
-                }
-                Err(error) => UpEvent::Failed { service: String::new(), error: error.complaint() },
-            };
-            let finished = Box::pin(conversion.finish(&projects)).await;
-            let is_partitioned =
-                finished.as_ref().is_err_and(|error| error.code() == "no_majority");
-            let notice = match finished {
-                Err(_) if is_partitioned => {
-                    Some("the conversion resumes once this node reaches the others".to_owned())
-                }
-                finished => finished.unwrap_or_else(|error| Some(error.one_line())),
-            };
-            rollout.warn(Vec::from_iter(notice)).await;
-            rollout.tell(end).await;
-            drop(rollout);
-            if is_partitioned {
-                let _agent_stops = Box::pin(conversion.resume(&projects)).await;
-            }
-        };
-        self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(run));
-        receiver
     }
 
     /// Pins the images and settles the host paths of all services. Returns warnings.
@@ -257,6 +236,9 @@ fn check_request(
     }) {
         return Err(bad(format!("the request has no service {name:.100} with that host name")));
     }
+    if let Some(name) = request.orphans.iter().find(|name| services.contains_key(*name)) {
+        return Err(bad(format!("the request both starts and removes {name:.100}")));
+    }
     let mut names = BTreeMap::new();
     for (name, ServiceRequest { spec, dependencies, .. }) in services {
         if let Some(unknown) = starling_api::decode::unknown_in_spec(spec).into_iter().next() {
@@ -283,149 +265,4 @@ fn check_request(
         }
     }
     request.start_order().map(drop).map_err(bad)
-}
-
-impl Rollout<'_> {
-    async fn tell(&self, event: UpEvent) {
-        let _client_left = self.events.send(event).await;
-    }
-
-    async fn warn(&self, messages: Vec<String>) {
-        for message in messages {
-            self.tell(UpEvent::Warning { message }).await;
-        }
-    }
-
-    async fn run(&self, services: BTreeMap<String, ServiceRequest>) -> UpEvent {
-        let one = async |(name, request): (String, ServiceRequest)| {
-            let error = Box::pin(self.service(&name, request)).await.err()?;
-            let is_first = !self.failed.is_cancelled();
-            self.failed.cancel();
-            is_first.then(|| UpEvent::Failed { service: name, error: error.complaint() })
-        };
-        let failure = join_all(services.into_iter().map(one)).await.into_iter().flatten().next();
-        failure.unwrap_or(UpEvent::Done)
-    }
-
-    async fn service(
-        &self,
-        name: &str,
-        ServiceRequest { spec, dependencies, mut replace, until, .. }: ServiceRequest,
-    ) -> Result<(), ServiceError> {
-        for (other, condition) in &dependencies {
-            self.wait(other, *condition).await?;
-        }
-        // Its network namespace ends with that of the service whose network it shares.
-        let is_owner =
-            |other: &Applied| spec.groups.iter().any(|group| group.joins() == Some(&other.name));
-        if spec.runs_once()
-            && self
-                .applied
-                .values()
-                .filter_map(SetOnce::get)
-                .any(|other| other.is_changed && is_owner(other))
-        {
-            replace = Replace::Always;
-        }
-        let (job_name, ingress) = (spec.name.clone(), ingress_of(&spec));
-        let is_scaled_to_zero = !spec.global && spec.groups.iter().all(|group| group.count == 0);
-        let replacement = Replacement {
-            projects: self.projects,
-            operator: &self.operator,
-            ack: self.ack,
-            members: self.members(name).await?,
-        };
-        let (report, jobs) = replacement.apply(spec, replace).await?;
-        for old in self.members(name).await?.iter().filter(|old| {
-            !old.is_live() && old.job.as_ref().is_none_or(|job| !jobs.contains(&job.view.id))
-        }) {
-            self.operator.remove(old, false).await?;
-        }
-        let _first = self.applied[name].set(Applied {
-            name: job_name,
-            jobs,
-            is_changed: report.done != Some(Done::Unchanged),
-        });
-        self.tell(UpEvent::Applied { report: report.into() }).await;
-        let reached = self.wait(name, until).await?;
-        if is_scaled_to_zero {
-            self.confirm_ended(name).await?;
-        }
-        let Some(job) = reached else { return Ok(()) };
-        // This also makes the service's name resolve here before the client goes on.
-        let (closed, agent) =
-            (self.projects.network.closed_port(&ingress).await?, &self.projects.agent.facts);
-        if let Some(port) = closed.filter(|_| {
-            job.tasks.iter().any(|task| task.is_running() && task.view.node == Some(agent.node))
-        }) {
-            return Err(port_taken(Port::from(&port), &agent.name));
-        }
-        if job.view.updating.as_ref().is_some_and(|update| update.held) {
-            let complaint = Complaint::new(
-                "update_paused",
-                format!("the update of {} is stored, but paused", job.spec.reference()),
-            );
-            return Err(ServiceError::conflict(
-                complaint.hint(format!("run `starling rollout resume {}`", job.spec.reference())),
-            ));
-        }
-        let state = match job.view.state {
-            state if !state.is_live() => "exited",
-            _ if until == Condition::Healthy => "ready",
-            state => state.as_str(),
-        };
-        self.tell(UpEvent::Reached { service: name.to_owned(), state: state.to_owned() }).await;
-        Ok(())
-    }
-
-    /// Fails if a task of the service may still run on an unreachable node.
-    async fn confirm_ended(&self, service: &str) -> Result<(), ServiceError> {
-        let (project, service) = (self.project.clone(), service.to_owned());
-        self.projects
-            .jobs
-            .confirm_ended(move |_, _, spec| {
-                spec.namespace == project.namespace
-                    && spec.project_service() == Some((project.name.as_str(), service.as_str()))
-            })
-            .await
-    }
-
-    async fn members(&self, service: &str) -> Result<Vec<Member>, ServiceError> {
-        let mut all =
-            self.projects.members(self.operator.principal, &self.project, Some(service)).await?;
-        all.retain(|member| !member.is_one_off());
-        Ok(all)
-    }
-
-    /// Returns the last of the service's jobs.
-    async fn wait(
-        &self,
-        service: &str,
-        condition: Condition,
-    ) -> Result<Option<Workload>, ServiceError> {
-        let reached = async {
-            let mut last = None;
-            for job in &self.applied[service].wait().await.jobs {
-                last = Some(self.operator.wait(*job, condition).await?);
-            }
-            Ok(last)
-        };
-        let gave_up = |why: &str| {
-            let name = self.applied[service].get().map_or(service, |applied| &applied.name);
-            Err(progress::failure(name, why.to_owned()))
-        };
-        tokio::select! {
-            reached = timeout_at(self.deadline, reached) => reached.unwrap_or_else(|_| gave_up("the time to wait is over")),
-            () = self.failed.cancelled() => gave_up("another service failed"),
-            () = self.events.closed(), if self.needs_client => gave_up("the client left"),
-        }
-    }
-}
-
-fn ingress_of(spec: &JobSpec) -> Vec<gossip_core::container::IngressPort> {
-    spec.groups
-        .iter()
-        .filter_map(|group| group.networking())
-        .flat_map(|own| own.ingress.clone())
-        .collect()
 }

@@ -56,8 +56,13 @@ impl Service {
         principal.authorize(Role::Viewer, "read_logs")?;
         let service = self.clone();
         let find::Reference { job, part } =
-            find::reference(&service.parts.jobs, (principal, Role::Viewer), &text).await?;
+            find::reference(&service.parts.jobs, (principal, Role::Viewer), &text, query.exact)
+                .await?;
         let job = jobs::written_by(&service.parts.jobs, job).await?;
+        let is_whole = !(query.exact || query.previous || query.last) && query.tail.is_none();
+        let mut earlier =
+            self.parts.agent.store.look(move |core, _| core.state().runs(&job)).await?;
+        earlier.retain(|run| is_whole && *run != job);
         let sidecar = part.as_ref().and_then(|part| part.sidecar.clone());
         let is_hidden = logging(&service, job, sidecar).await? != Logging::Kept;
         let filter = Filter::of(&query)?;
@@ -68,7 +73,7 @@ impl Service {
                 lines.item_if_room(&LogItem::notice(NOT_KEPT.to_owned()));
             }
             let mut follower = Follower::new(service, job, wish, lines);
-            follower.part = part;
+            (follower.part, follower.earlier) = (part, earlier);
             (follower.tail, follower.filter) = (query.tail, filter);
             follower
         }))

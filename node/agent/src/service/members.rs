@@ -110,6 +110,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .merge(manage::local_routes().with_state(images.clone()))
         .merge(chunks::local_routes().with_state(images.clone()))
         .merge(stretches::local_routes().with_state(images.clone()))
+        .merge(crate::objects::projects::sequencer::routes().with_state(agent.clone()))
         .merge(crate::volumes::routes().with_state(volumes.clone()))
         .merge(crate::upgrades::routes().with_state(service.parts.upgrades.clone()))
         .merge(crate::backups::routes().with_state(backups.clone()))

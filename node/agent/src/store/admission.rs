@@ -389,6 +389,7 @@ impl<'a> Admission<'a> {
                 | Kind::Docker
                 | Kind::Kubernetes
                 | Kind::Project
+                | Kind::Revision
                 | Kind::Group,
             ) => self.change([Need::Object(name.clone())]),
             Ok(Kind::Volume) => self.change(Need::volume(&name.namespace, &name.name)),

@@ -9,11 +9,9 @@ use gossip_core::codec;
 use gossip_core::id::JobId;
 use gossip_core::object::{Blob, Kind, ObjectName};
 use gossip_core::slot::Generation;
-use gossip_core::spec::JobSpec;
 use gossip_core::state::State;
 use serde::Serialize;
 use serde_json::Value;
-use starling_api::file::project::{ProjectRecord, Record as _, StorageRecord};
 use starling_api::frameworks::document::{Collection, DOCUMENT_BYTES_MAX, Document};
 use starling_api::frameworks::kubernetes::Resource;
 use starling_api::types::{Accepted, Complaint, Durable};
@@ -46,14 +44,8 @@ impl Commit {
         self.changes.objects.is_empty() && self.changes.jobs.is_empty()
     }
 
-    /// The Compose projects whose jobs, records, secrets or configs it changes.
+    /// The Compose projects whose jobs, secrets or configs it changes.
     pub(crate) fn projects(&self, state: &State) -> BTreeSet<ProjectName> {
-        let of_spec = |spec: &JobSpec| {
-            Some(ProjectName {
-                namespace: spec.namespace.clone(),
-                name: spec.project()?.to_owned(),
-            })
-        };
         let of_job = |edit: &JobEdit| {
             let new = match edit {
                 JobEdit::Submit { spec, .. }
@@ -61,13 +53,7 @@ impl Commit {
                 | JobEdit::SubmitStopped { spec, .. } => Some(&**spec),
                 JobEdit::Update { .. } | JobEdit::Stop(_) | JobEdit::Remove(_) => None,
             };
-            new.or_else(|| Some(state.spec_of(&edit.job())?.1)).and_then(of_spec)
-        };
-        let of_record = |ObjectWrite { name: key, .. }: &ObjectWrite| {
-            let prefixes = [ProjectRecord::PREFIX, StorageRecord::PREFIX];
-            let name = prefixes.iter().find_map(|prefix| key.name.strip_prefix(prefix))?;
-            (key.kind == Collection::Projects.kind().as_str())
-                .then(|| ProjectName { namespace: key.namespace.clone(), name: name.to_owned() })
+            new.or_else(|| Some(state.spec_of(&edit.job())?.1)).and_then(ProjectName::of_job)
         };
         let of_jobs = self.changes.jobs.iter().filter_map(of_job);
         let names = self.changes.objects.iter().map(|write| &write.name);
@@ -79,8 +65,7 @@ impl Commit {
                 spec.object_refs().any(|reference| reference.object(&spec.namespace) == *name)
             })
         });
-        let of_records = self.changes.objects.iter().filter_map(of_record);
-        of_jobs.chain(of_records).chain(users.filter_map(of_spec)).collect()
+        of_jobs.chain(users.filter_map(ProjectName::of_job)).collect()
     }
 
     pub(crate) fn edit(&mut self, edit: JobEdit) {

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use gossip_core::container::ProjectVolume;
 use gossip_core::id::NodeId;
 use gossip_core::spec::JobSpec;
-use starling_api::file::project::{Record, StorageRecord};
 use starling_api::file::storage::{self, Layout};
-use starling_api::frameworks::document::Collection;
 use starling_api::types::Complaint;
 
 use super::Reader;
@@ -20,11 +18,8 @@ pub(crate) struct ProjectName {
 }
 
 impl ProjectName {
-    pub(crate) fn records<R: Record>(reader: Reader<'_>) -> impl Iterator<Item = (Self, R)> {
-        reader.documents.list(Collection::Projects, None).filter_map(|document| {
-            let (name, record) = R::of(document)?;
-            Some((Self { namespace: document.namespace.clone(), name: name.to_owned() }, record))
-        })
+    pub(crate) fn of_job(spec: &JobSpec) -> Option<Self> {
+        Some(Self { namespace: spec.namespace.clone(), name: spec.project()?.to_owned() })
     }
 
     pub(crate) fn volume(&self) -> (String, String) {
@@ -40,11 +35,7 @@ impl ProjectName {
         let ((namespace, name), state) = (self.volume(), reader.core.state());
         let exists = state.mirror_named(&namespace, &name).is_some()
             || state.volume_settings(&namespace, &name).is_some();
-        if exists {
-            reader.project_storage(&namespace, &self.name).layout
-        } else {
-            Layout::default()
-        }
+        if exists { self.record(reader).storage.layout.clone() } else { Layout::default() }
     }
 }
 
@@ -63,7 +54,7 @@ pub(crate) fn check_current(reader: Reader<'_>, spec: &JobSpec) -> Result<(), Se
     let Some(name) = spec.project() else { return Ok(()) };
     let layout =
         ProjectName { namespace: spec.namespace.clone(), name: name.to_owned() }.layout(reader);
-    let is_unconverted = reader.project_storage(&spec.namespace, name).copies > Some(1)
+    let is_unconverted = reader.project(&spec.namespace, name).storage.copies > Some(1)
         && !layout.is_empty()
         && !spec.wants_failover();
     let is_outdated = spec.groups.iter().any(|group| {
@@ -102,13 +93,10 @@ pub(crate) fn moved_path(
     node: Option<NodeId>,
     path: &str,
 ) -> Option<ProjectName> {
-    ProjectName::records::<StorageRecord>(reader).find_map(|(project, record)| {
-        let home = reader
-            .project(&project.namespace, &project.name)
-            .home
-            .filter(|home| node.is_none_or(|node| node == home.node))?;
-        let part = storage::file_part(&home.directory?, path.as_ref())?;
-        (project.layout(reader).has(&part) && !record.remote.has(&part)).then_some(project)
+    ProjectName::records(reader).find_map(|(project, record)| {
+        let home = record.home.as_ref().filter(|home| node.is_none_or(|node| node == home.node))?;
+        let part = storage::file_part(home.directory.as_ref()?, path.as_ref())?;
+        (project.layout(reader).has(&part) && !record.storage.remote.has(&part)).then_some(project)
     })
 }
 
@@ -123,8 +111,8 @@ fn outdated(spec: &JobSpec, project: &str) -> ServiceError {
 /// The volumes whose live data is in a project volume, each with its project.
 pub(crate) fn moved_volumes(reader: Reader<'_>) -> BTreeMap<(String, String), String> {
     let mut all = BTreeMap::new();
-    for (project, _) in ProjectName::records::<StorageRecord>(reader)
-        .filter(|(_, record)| !record.layout.is_empty())
+    for (project, _) in
+        ProjectName::records(reader).filter(|(_, record)| !record.storage.layout.is_empty())
     {
         let layout = project.layout(reader);
         let names = layout.inside().filter_map(|part| part.strip_prefix(storage::VOLUMES));

@@ -2,13 +2,14 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use gossip_core::id::JobId;
 use gossip_core::rendezvous;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use gossip_core::state::State;
 use prometheus_client::metrics::counter::Counter;
-use starling_api::file::project::{ProjectRecord, Record, StorageRecord};
+use starling_api::file::project::ProjectRecord;
 use starling_api::frameworks::document::Document;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_api::frameworks::kubernetes::status::placement;
@@ -17,6 +18,7 @@ use starling_core::effect::Now;
 use starling_core::view::{Ended, TaskState, TaskView};
 
 use super::deleted::{DeletedWorkloads, forced_deletion};
+use super::layouts::ProjectName;
 use super::{Addresses, Documents};
 
 /// What reads have cost.
@@ -71,19 +73,8 @@ impl Reader<'_> {
 && spec.labels.get(CONTAINER_LABEL).is_none_or(|id| self.documents.get(id).is_some())
     }
 
-    pub(crate) fn project(self, namespace: &str, name: &str) -> ProjectRecord {
-        self.record(namespace, name)
-    }
-
-    pub(crate) fn project_storage(self, namespace: &str, name: &str) -> StorageRecord {
-        self.record(namespace, name)
-    }
-
-    fn record<R: Record>(self, namespace: &str, name: &str) -> R {
-        let document = self.documents.named(&R::name(namespace, name)).next();
-        document
-            .and_then(|document| serde::Deserialize::deserialize(&document.value).ok())
-            .unwrap_or_default()
+    pub(crate) fn project(self, namespace: &str, name: &str) -> Arc<ProjectRecord> {
+        ProjectName { namespace: namespace.to_owned(), name: name.to_owned() }.record(self)
     }
 
     /// The workload whose lineage has this job.

@@ -1,4 +1,4 @@
-//! The users that are not jobs: Docker containers, Kubernetes objects and Compose profiles.
+//! The users that are not jobs: Docker containers, Kubernetes objects and Compose projects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +6,13 @@ use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use runtime::image::Digest;
-use serde::Deserialize;
-use starling_api::file::resources::ProfileNeeds;
-use starling_api::file::{
-    project::{Record as _, StorageRecord},
-    storage,
-};
+use starling_api::file::storage;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
 use starling_api::frameworks::kubernetes::{Resource, is_terminating, items, values_of};
 
 use super::{Item, Usage, User, UserKind};
+use crate::store::layouts::ProjectName;
 use crate::store::{Documents, Reader};
 
 fn image(container: &Record) -> Option<Item> {
@@ -88,33 +84,29 @@ pub(super) fn add_kubernetes(reader: Reader<'_>, deleted: &BTreeSet<String>, usa
 }
 
 /// `projects` are the namespace and the name of each project that has a job.
-pub(super) fn add_profiles(
-    documents: &Documents,
+pub(super) fn add_projects(
+    reader: Reader<'_>,
     projects: &BTreeSet<(&String, &String)>,
     usage: &mut Usage,
 ) {
-    for document in documents.list(Collection::Projects, None) {
-        let Document { namespace, name, value, .. } = &**document;
+    for (project, record) in ProjectName::records(reader) {
+        let ProjectName { namespace, name } = &project;
+        let user = |name| User { name, kind: UserKind::Object, authors: project.authors(reader) };
         // Docker would never prune a project's directories.
-        if let Some((project, record)) = StorageRecord::of(document)
-            && record.layout.inside().any(|part| part.starts_with(storage::FILES))
-        {
+        if record.storage.layout.inside().any(|part| part.starts_with(storage::FILES)) {
             usage.add(
-                &user(
-                    format!("project {project} (it has the live data of its directories)"),
-                    document,
-                ),
-                [Item::volume(namespace, &storage::volume_name(project))],
+                &user(format!("project {name} (it has the live data of its directories)")),
+                [Item::volume(namespace, &storage::volume_name(name))],
             );
         }
-        let Ok(needs) = ProfileNeeds::deserialize(value) else { continue };
         if !projects.contains(&(namespace, name)) {
             continue;
         }
-        let user = user(format!("project {name}"), document);
+        let (user, needs) = (user(format!("project {name}")), &record.profiles);
         usage.add(&user, needs.volumes.iter().map(|volume| Item::volume(namespace, volume)));
-        usage.add(&user, needs.images.into_iter().map(Item::ImageName));
-        for (kind, names) in [(Kind::Secret, needs.secrets), (Kind::Config, needs.configs)] {
+        usage.add(&user, needs.images.iter().cloned().map(Item::ImageName));
+        usage.add(&user, record.history.images.keys().copied().map(Item::Image));
+        for (kind, names) in [(Kind::Secret, &needs.secrets), (Kind::Config, &needs.configs)] {
             let objects = names.iter().map(|name| ObjectName::new(kind, namespace, name));
             usage.add(&user, objects.map(Item::Object));
         }

@@ -10,7 +10,7 @@ use gossip_core::id::JobId;
 use gossip_core::intent::JobIntent;
 use gossip_core::spec::reference;
 use starling_api::access::Role;
-use starling_api::file::project::StorageRecord;
+use starling_api::file::project::ProjectRecord;
 use starling_api::file::storage::{volume_name, volume_part};
 use starling_api::text::few;
 use starling_api::types::Complaint;
@@ -234,9 +234,8 @@ impl Part {
             manager.remove_volume(&self.principal, &name, query).await?;
         }
         drop(tree.run(Operation::Remove(self.path.clone())).await?);
-        let forget = |record: &mut StorageRecord| _ = record.layout.0.remove(&self.path);
-        let project = (self.project.namespace.as_str(), self.project.name.as_str());
-        manager.agent.change_project(&self.principal, project, forget).await?;
+        let forget = |record: &mut ProjectRecord| _ = record.storage.layout.0.remove(&self.path);
+        manager.agent.change_project(&self.principal, &self.project, forget).await?;
         Ok(manager.changed(&self.principal, "remove_volume", &self.name))
     }
 }

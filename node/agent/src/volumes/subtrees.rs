@@ -245,7 +245,7 @@ async fn perform(
             let layout = manager
                 .agent
                 .store
-                .read(move |reader| reader.project_storage(&name.0, &project).layout)
+                .read(move |reader| reader.project(&name.0, &project).storage.layout.clone())
                 .await?;
             if layout.has(&part) {
                 return Err(disk_error(

@@ -37,6 +37,9 @@ pub struct Origin {
     pub checkout: Checkout,
     /// Whether the user has named the project, or the client has recognised the checkout as one of its own.
     pub is_confirmed: bool,
+    /// The Git commit that it has checked out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 impl Checkout {

@@ -1,4 +1,6 @@
-//! Compose projects in the cluster: their stored record, their view, and the requests that change them.
+//! Compose projects in the cluster: their view, and the requests that change them.
+
+mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,11 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use starling_core::view::{JobView, TaskView};
 
+pub use self::record::{ProjectRecord, StorageRecord};
 use super::checkout::{Checkout, Origin};
 use super::resources::{Prerequisites, ProfileNeeds};
-use super::storage::{FILES, Layout, Parts, is_within};
+use super::revision::{Model, RevisionView};
+use super::storage::{Layout, Parts};
 use crate::deploy::JobReport;
-use crate::frameworks::document::{Collection, Document, Name};
 use crate::types::Complaint;
 
 /// Each dependency as `SERVICE:CONDITION:RESTART`, separated by commas.
@@ -60,6 +63,20 @@ impl Home {
         Some(moved.filter(is_meant).unwrap_or_else(|| text(path)))
     }
 
+    /// Like [`Self::path_for`], for a path that may have been absolute in the file. `None` if it stays.
+    pub fn relative_path(
+        &self,
+        checkout: &Path,
+        path: &Path,
+        known: &BTreeSet<String>,
+    ) -> Option<String> {
+        self.path_for(checkout, path, known).filter(|moved| {
+            let is_known = path.to_str().is_some_and(|path| known.contains(path));
+            let is_relative = path.starts_with(checkout) || (known.contains(moved) && !is_known);
+            is_relative && Path::new(moved) != path
+        })
+    }
+
     /// The home after an `up` by `caller`, which names a directory only if it is on its node.
     pub fn after_up(known: Option<Self>, caller: Self) -> Self {
         known
@@ -72,128 +89,6 @@ impl Home {
 /// store their data under that name.
 pub type Hostnames = BTreeMap<String, String>;
 
-/// The document of a project. It outlives `down`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ProjectRecord {
-    pub home: Option<Home>,
-    /// The replicas that were removed while their job stays, for its anonymous volumes.
-    pub removed: BTreeSet<(JobId, u32)>,
-    /// The paths of the home node that its services have written. Backups include them after `down` too.
-    pub data_paths: BTreeSet<String>,
-    /// Its Compose files on the home node, and the files that go with them, for backups.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub definitions: BTreeSet<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub checkouts: Vec<Checkout>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub hostnames: Hostnames,
-}
-
-/// Where a project's data is. An older agent would drop these fields from a [`ProjectRecord`].
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StorageRecord {
-    pub copies: Option<u8>,
-    pub layout: Layout,
-    /// The id of the conversion that is under way.
-    pub conversion: Option<u32>,
-    /// The relative paths that no admin of the home node has put into the volume. That node's own
-    /// paths of these names may belong to anyone, and are not outdated.
-    #[serde(skip_serializing_if = "Layout::is_empty")]
-    pub remote: Layout,
-}
-
-impl StorageRecord {
-    /// Updates `remote` before these parts enter the layout.
-    pub fn note_parts(&mut self, parts: &Parts, is_local_admin: bool) {
-        let (layout, remote) = (&self.layout, &mut self.remote);
-        remote.0.retain(|part, _| layout.0.contains_key(part));
-        let paths =
-            parts.iter().filter(|(part, wanted)| wanted.is_inside && part.starts_with(FILES));
-        for (part, _) in paths {
-            if is_local_admin {
-                remote.0.retain(|inner, _| !is_within(inner, part));
-            } else if layout.has(part) {
-                continue;
-            } else {
-                for inner in layout.inside_below(part) {
-                    remote.0.insert(inner.clone(), remote.has(&inner));
-                }
-            }
-            remote.0.insert(part.clone(), !is_local_admin);
-        }
-        if remote.inside().next().is_none() {
-            remote.0.clear();
-        }
-    }
-}
-
-/// A document of which each project has one.
-pub trait Record: Default + Serialize + serde::de::DeserializeOwned {
-    const PREFIX: &str;
-
-    /// With the name of its project.
-    fn of(document: &Document) -> Option<(&str, Self)> {
-        Some((document.name.strip_prefix(Self::PREFIX)?, Self::deserialize(&document.value).ok()?))
-    }
-
-    fn name(namespace: &str, project: &str) -> Name {
-        Name::new(Collection::Projects, namespace, &format!("{}{project}", Self::PREFIX))
-    }
-}
-
-impl Record for ProjectRecord {
-    const PREFIX: &str = "home/";
-}
-
-impl Record for StorageRecord {
-    const PREFIX: &str = "storage/";
-}
-
-impl ProjectRecord {
-    const DATA_PATHS_MAX: usize = 256;
-
-    /// Records an `up` of services that write these paths. Above the limit, earlier paths are forgotten.
-    pub fn note_up(&mut self, home: &Home, paths: &BTreeSet<String>) {
-        if self.home.as_ref().is_some_and(|old| old.node != home.node)
-            || self.data_paths.union(paths).count() > Self::DATA_PATHS_MAX
-        {
-            self.data_paths.clear();
-            self.definitions.clear();
-        }
-        self.data_paths.extend(paths.iter().cloned());
-        self.home = Some(home.clone());
-    }
-
-    /// The directories from which it was deployed. The home stands in for one that was not recorded.
-    pub fn known_checkouts(self) -> Vec<Checkout> {
-        let (Some(home), mut all) = (self.home, self.checkouts) else { return Vec::new() };
-        let machine = home.directory.as_ref().map(|_| home.node.to_string());
-        let remote = || home.files.first().and_then(|file| file.parent()).map(Path::to_owned);
-        let directory = home.directory.clone().or_else(remote).unwrap_or_default();
-        let own = Checkout { machine, directory, ..Checkout::default() };
-        if all.is_empty() || (own.machine.is_some() && !all.iter().any(|known| known.is_at(&own))) {
-            all.push(own);
-        }
-        all
-    }
-
-    /// A released agent has recorded only the Compose files.
-    pub fn definition_files(self) -> BTreeSet<String> {
-        match self.home {
-            Some(Home { directory: Some(directory), files, .. }) if self.definitions.is_empty() => {
-                let all = files
-                    .into_iter()
-                    .chain([directory.join(".env")])
-                    .filter(|path| path.is_absolute());
-                all.map(|path| path.to_string_lossy().into_owned()).collect()
-            }
-            _ => self.definitions,
-        }
-    }
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ProjectSummary {
     pub name: String,
@@ -203,6 +98,9 @@ pub struct ProjectSummary {
     pub home_name: Option<String>,
     /// The number of its containers in each state.
     pub states: BTreeMap<String, usize>,
+    /// The number of its current revision, or 0.
+    #[serde(default)]
+    pub revision: u64,
     /// What `up` uses unless it is given another number.
     #[serde(default)]
     pub copies: Option<u8>,
@@ -431,9 +329,43 @@ pub struct UpRequest {
     pub hostnames: Hostnames,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+    /// The resolved Compose file, for the history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<Model>,
+    /// The revision that the specs were made for. The request fails if another has been deployed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<u64>,
+    /// The services to remove.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub orphans: BTreeSet<String>,
+    /// Whether an unchanged checkout may undo the revision of another source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 impl UpRequest {
+    /// A request that changes nothing.
+    pub fn new(home: Home) -> Self {
+        Self {
+            home,
+            moves_home: false,
+            services: BTreeMap::new(),
+            prerequisites: Prerequisites::default(),
+            profiles: ProfileNeeds::default(),
+            wait_timeout_s: None,
+            stop_timeout_s: None,
+            copies: None,
+            parts: Parts::new(),
+            is_imported: false,
+            hostnames: Hostnames::new(),
+            origin: None,
+            model: None,
+            parent: None,
+            orphans: BTreeSet::new(),
+            force: false,
+        }
+    }
+
     pub fn start_order(&self) -> Result<Vec<Vec<String>>, String> {
         start_order(
             &self
@@ -449,10 +381,28 @@ impl UpRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "event")]
 pub enum UpEvent {
-    Warning { message: String },
-    Applied { report: Box<JobReport> },
-    Reached { service: String, state: String },
-    Failed { service: String, error: Complaint },
+    Warning {
+        message: String,
+    },
+    /// The request has made this revision. Only a request with a `model` gets this event, and the next.
+    Committed {
+        revision: Box<RevisionView>,
+    },
+    /// A container or job of an orphan is gone.
+    Removed {
+        name: String,
+    },
+    Applied {
+        report: Box<JobReport>,
+    },
+    Reached {
+        service: String,
+        state: String,
+    },
+    Failed {
+        service: String,
+        error: Complaint,
+    },
     Done,
 }
 
@@ -495,6 +445,17 @@ pub struct ActionRequest {
 }
 
 impl ActionRequest {
+    /// Whether its services are meant not to run afterwards.
+    pub fn ends_services(&self) -> bool {
+        match self.action {
+            Action::Stop | Action::Down => true,
+            Action::Kill => self.signal.is_none_or(|signal| signal == 9),
+            Action::Start | Action::Restart | Action::Pause | Action::Unpause | Action::Remove => {
+                false
+            }
+        }
+    }
+
     pub fn new(action: Action, services: Option<BTreeSet<String>>) -> Self {
         Self {
             action,

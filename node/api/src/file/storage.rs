@@ -166,13 +166,6 @@ pub struct Reservation {
     pub bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
-pub struct EditsQuery {
-    /// Only report what would happen.
-    #[serde(default)]
-    pub check: bool,
-}
-
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct FileQuery {
     /// Relative to the volume.

@@ -6,12 +6,14 @@ use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::moment::WallTime;
 use gossip_core::object::{Blob, Body, Kind, Object, ObjectName};
 use gossip_core::slot::Generation;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::docker::{Attachment, Record};
 use super::kubernetes::network_policy::Policy;
 use super::kubernetes::services::{self, Endpoint, Rule};
 use super::kubernetes::{Resource, meta};
+use crate::file::project::ProjectRecord;
 
 /// A stored document has at most this many bytes of JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 500 * 1024;
@@ -81,6 +83,7 @@ pub enum Content {
     Endpoint(Endpoint),
     Routes { created: String, rules: Vec<Rule> },
     Policy(Policy),
+    Project(Arc<ProjectRecord>),
     Other,
 }
 
@@ -132,6 +135,10 @@ impl Document {
                 };
                 (Collection::Kubernetes(resource), meta(&value, "name").to_owned(), content)
             }
+            (Kind::Project, _) if key.starts_with(ProjectRecord::PREFIX) => {
+                let record = ProjectRecord::deserialize(&value).ok()?;
+                (Collection::Projects, key.clone(), Content::Project(record.into()))
+            }
             (Kind::Project, _) => (Collection::Projects, key.clone(), Content::Other),
             (_, Some(container)) => {
                 let attachment = serde_json::from_value(value.take()).ok()?;
@@ -173,6 +180,10 @@ impl Document {
 
     pub fn record(&self) -> Option<&Arc<Record>> {
         if let Content::Container(record) = &self.content { Some(record) } else { None }
+    }
+
+    pub fn project(&self) -> Option<&Arc<ProjectRecord>> {
+        if let Content::Project(record) = &self.content { Some(record) } else { None }
     }
 
     pub fn resource(&self) -> Option<Resource> {

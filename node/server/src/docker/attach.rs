@@ -98,6 +98,7 @@ pub(super) async fn logs_of(
         let query = LogQuery {
             follow: call.flag("follow") && at + 1 == sources.len() && format.until_ns.is_none(),
             tail,
+            exact: true,
             ..LogQuery::default()
         };
         all.push(records::<LogItem>(
@@ -188,6 +189,7 @@ async fn show(
             let query = LogQuery {
                 follow: follows,
                 tail: (!call.flag("logs")).then_some(0),
+                exact: true,
                 ..LogQuery::default()
             };
             call.service.read_logs(&call.principal, task, query).await

@@ -11,12 +11,14 @@ use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::file::project::{
-    ActionReport, ActionRequest, ProjectList, ProjectView, UpRequest,
+    ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
 };
-use starling_api::file::storage::{EditsQuery, FileQuery, Reservation};
-use starling_api::query::AckQuery;
+use starling_api::file::revision::{DeployedConfig, RevisionList, RollbackRequest};
+use starling_api::file::storage::{FileQuery, Reservation};
+use starling_api::query::{AckQuery, CheckQuery};
 use starling_api::types::impact::{Impact, ImpactQuery};
 use starling_api::volumes::VolumeReport;
+use tokio::sync::mpsc;
 
 use super::route::Route;
 use super::{NDJSON, TAR, images, streamed, strict_body};
@@ -35,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
             .uninterruptible(),
         Route::get("/v1/volumes/{name}/edits", list_edits).returns::<Value>(),
         Route::post("/v1/volumes/{name}/edits", deliver_edits)
-            .query::<EditsQuery>()
+            .query::<CheckQuery>()
             .consumes(TAR)
             .returns::<Value>(),
         Route::get("/v1/volumes/{name}/file", read_volume_file)
@@ -43,7 +45,14 @@ pub(super) fn routes() -> Vec<Route> {
             .produces(BYTES),
         Route::post("/v1/projects/{project}/up", project_up)
             .query::<AckQuery>()
+            .query::<CheckQuery>()
             .body_with::<UpRequest>(Limit::FILE, |_| Role::Deployer)
+            .produces(NDJSON),
+        Route::get("/v1/projects/{project}/revisions", project_history).returns::<RevisionList>(),
+        Route::get("/v1/projects/{project}/config", deployed_config).returns::<DeployedConfig>(),
+        Route::post("/v1/projects/{project}/rollback", roll_back_project)
+            .query::<AckQuery>()
+            .body::<RollbackRequest>(Role::Deployer)
             .produces(NDJSON),
         Route::post("/v1/projects/{project}/actions", project_action)
             .body::<ActionRequest>(Role::Deployer)
@@ -72,11 +81,44 @@ async fn project_up(
     Extension(principal): Extension<Principal>,
     Path(project): Path<String>,
     Query(AckQuery { ack }): Query<AckQuery>,
+    Query(CheckQuery { check }): Query<CheckQuery>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    let mut events = service.project_up(&principal, &project, ack, strict_body(body)?).await?;
+    service
+        .project_up(&principal, &project, (ack, check), strict_body(body)?)
+        .await
+        .map(event_lines)
+}
+
+fn event_lines(mut events: mpsc::Receiver<UpEvent>) -> Response {
     let lines = futures::stream::poll_fn(move |context| events.poll_recv(context));
-    Ok(streamed(NDJSON, lines.map(|event| Ok(format!("{}\n", json!(event)).into())).boxed()))
+    streamed(NDJSON, lines.map(|event| Ok(format!("{}\n", json!(event)).into())).boxed())
+}
+
+async fn project_history(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+) -> Result<Json<RevisionList>, ServiceError> {
+    service.project_history(&principal, &project).await.map(Json)
+}
+
+async fn deployed_config(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+) -> Result<Json<DeployedConfig>, ServiceError> {
+    service.deployed_config(&principal, &project).await.map(Json)
+}
+
+async fn roll_back_project(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+    Query(AckQuery { ack }): Query<AckQuery>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Response, ServiceError> {
+    service.roll_back_project(&principal, &project, ack, strict_body(body)?).await.map(event_lines)
 }
 
 async fn project_action(
@@ -126,7 +168,7 @@ async fn deliver_edits(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
     Path(name): Path<String>,
-    Query(EditsQuery { check }): Query<EditsQuery>,
+    Query(CheckQuery { check }): Query<CheckQuery>,
     body: axum::body::Body,
 ) -> Result<Response, ServiceError> {
     Ok(streamed(

@@ -8,7 +8,7 @@ use starling_agent::host::launch::request::check_flags;
 use starling_api::file::checkout::{Checkout, Origin};
 use starling_api::file::compose::{Project, Site, Stack};
 use starling_api::file::project::{
-    Action, ActionReport, ActionRequest, Home, ProjectJob, ProjectTask, ProjectView,
+    Action, ActionReport, ActionRequest, Home, ProjectJob, ProjectTask, ProjectView, UpRequest,
 };
 use starling_api::text::segment;
 use starling_api::types::{Complaint, Status};
@@ -68,7 +68,7 @@ async fn origin(
     if !is_confirmed && !known.is_empty() {
         return Err(own.refusal(&project.name, known).into());
     }
-    Ok(Origin { checkout: own, is_confirmed })
+    Ok(Origin { checkout: own, is_confirmed, commit: checkout::head(&project.directory) })
 }
 
 impl Deployment {
@@ -145,6 +145,14 @@ impl Deployment {
     pub(super) async fn refresh(&mut self, client: &mut Client) -> Result<(), Failed> {
         self.view = client.get(&self.route).await?.parse()?;
         Ok(())
+    }
+
+    /// Adds what the project's history needs to know of a request.
+    pub(super) fn sign(&self, request: UpRequest) -> UpRequest {
+        let Some(origin) = self.origin.clone() else { return request };
+        let (model, parent) =
+            (self.project.as_ref().map(Project::model), self.view.summary.revision);
+        UpRequest { origin: Some(origin), model, parent: Some(parent), ..request }
     }
 
     pub(super) fn is_defined(&self, service: &str) -> bool {

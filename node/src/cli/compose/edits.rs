@@ -37,6 +37,29 @@ pub(super) fn absolute_path(text: &str) -> std::io::Result<PathBuf> {
 /// The checkout's path for each path of a volume.
 type Mounts = BTreeMap<String, PathBuf>;
 
+/// The paths of a checkout that volumes stand for.
+pub(super) struct Delivered {
+    volumes: BTreeMap<String, Mounts>,
+    copies: u8,
+}
+
+impl Delivered {
+    pub(super) fn of(stack: &Stack) -> Self {
+        let mut volumes = BTreeMap::<_, Mounts>::new();
+        for mount in stack.jobs.iter().flat_map(|job| &job.local) {
+            let Some((volume, path)) = mount.delivery.clone() else { continue };
+            volumes.entry(volume).or_default().insert(path, mount.source.clone());
+        }
+        volumes
+            .retain(|_, mounts| mounts.values().any(|source| source.try_exists().unwrap_or(true)));
+        Self { volumes, copies: stack.copies.unwrap_or(1) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.volumes.is_empty()
+    }
+}
+
 struct Delivery {
     volume: String,
     route: String,
@@ -88,16 +111,11 @@ impl Delivery {
 pub(super) async fn deliver(
     args: &EditArgs,
     deployment: &Deployment,
-    stack: &Stack,
+    Delivered { volumes, copies }: Delivered,
     client: &mut Client,
     out: Output,
 ) -> Result<(), Failed> {
-    let (mut volumes, mut all) = (BTreeMap::<_, Mounts>::new(), Vec::new());
-    for mount in stack.jobs.iter().flat_map(|job| &job.local) {
-        let Some((volume, path)) = &mount.delivery else { continue };
-        volumes.entry(volume).or_default().insert(path.clone(), mount.source.clone());
-    }
-    volumes.retain(|_, mounts| mounts.values().any(|source| source.try_exists().unwrap_or(true)));
+    let mut all = Vec::new();
     let is_delivered = |path: &&PathBuf| {
         volumes
             .values()
@@ -112,8 +130,8 @@ pub(super) async fn deliver(
     }
     for (volume, mounts) in volumes {
         let (route, is_project) = (
-            deployment.volume_route(volume) + "/edits",
-            *volume == volume_name(&deployment.view.summary.name),
+            deployment.volume_route(&volume) + "/edits",
+            volume == volume_name(&deployment.view.summary.name),
         );
         let history = match client.wait_for(&route).await {
             Err(failed) if is_project && failed.code() == Some("no_such_volume") => {
@@ -154,12 +172,12 @@ pub(super) async fn deliver(
             out.warn(&format!("warning: {} is not delivered: {why}", list(paths.clone())));
         }
         if is_project && !scan.is_empty() {
-            let wanted = Reservation { copies: stack.copies.unwrap_or(1), bytes: scan.bytes() };
+            let wanted = Reservation { copies, bytes: scan.bytes() };
             client
                 .post(&format!("{}/volume", deployment.route), &wanted, Patience::Unlimited)
                 .await?;
         }
-        let volume = gossip_core::spec::reference(&deployment.view.summary.namespace, volume);
+        let volume = gossip_core::spec::reference(&deployment.view.summary.namespace, &volume);
         all.extend((!scan.is_empty()).then(|| Delivery {
             volume,
             route,

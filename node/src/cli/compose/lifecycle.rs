@@ -175,7 +175,7 @@ async fn add_files(
     (stack.copies, stack.warnings) = (deployment.view.summary.copies, Vec::new());
     check_docker(&translated, deployment, out).await?;
     warn(&translated, deployment, out);
-    edits::deliver(args, deployment, &translated.stack, client, out).await?;
+    edits::deliver(args, deployment, edits::Delivered::of(&translated.stack), client, out).await?;
     for mut job in translated.stack.jobs {
         local::ship(&mut job, client).await?;
         let provided = job

@@ -93,7 +93,7 @@ pub(super) async fn ps(
         format!("/v1/tasks?all={}&labels={labels}", args.list.all || !args.status.is_empty());
     let Listing::<TaskView> { items, as_of, view } = client.get(&route).await?.parse()?;
     let row = |view: TaskView| {
-        let job = jobs.iter().find(|job| job.view.id == view.job)?;
+        let job = jobs.iter().find(|job| job.view.id == view.slot.job)?;
         let known = job
             .tasks
             .iter()

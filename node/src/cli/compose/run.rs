@@ -14,9 +14,11 @@ use starling_api::job::ports::{Ports, ports};
 use starling_api::job::{Keyboard, job_name, mounts, variables};
 
 use super::deployment::{Deployment, Renew, Translated};
+use super::edits::Delivered;
 use super::local::{self, Builds};
+use super::progress::{Report, follow};
 use super::services::CommandArgs;
-use super::up::{select, send, warn};
+use super::up::{deliver, select, warn};
 use crate::cli::errors::Failed;
 use crate::cli::job::run::{After, Wish, foreground, leave};
 use crate::cli::output::Output;
@@ -90,16 +92,17 @@ pub(super) async fn run(
         out,
     )
     .await?;
-    super::edits::deliver(&Default::default(), deployment, &stack, client, out).await?;
+    let paths = Delivered::of(&stack);
     // Its dependencies come before it.
     let Some(job) = stack.jobs.pop() else { return Ok(0) };
-    let mut request = stack.into_request(home, prerequisites);
+    let mut request = deployment.sign(stack.into_request(home, prerequisites));
     request.parts.extend(job.parts);
     for (name, service) in &mut request.services {
         service.until = job.dependencies.get(name).copied().unwrap_or(service.until);
     }
+    deliver(&Default::default(), (deployment, paths, &request), client, out).await?;
     // Standard output is left to the command.
-    send(deployment, &request, |_| Ok(()), client, out).await?;
+    follow(&format!("{}/up", deployment.route), &request, Report::Nothing, client, out).await?;
     let (mut spec, keyboard) = (
         one_off(job.spec, &args),
         if args.how.has_terminal() { Keyboard::Terminal } else { Keyboard::Lines },

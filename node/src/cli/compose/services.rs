@@ -4,7 +4,6 @@ use std::io::IsTerminal as _;
 
 use clap::Args;
 use futures::future::try_join_all;
-use gossip_core::id::JobId;
 use starling_api::file::project::{ProjectJob, ProjectTask};
 use starling_api::job::listed::Pair;
 use starling_api::job::variable;
@@ -40,6 +39,9 @@ pub(super) struct LogsArgs {
     /// Has no effect: the output has no colours
     #[arg(long, hide = true)]
     no_color: bool,
+    /// Whether the output of earlier runs is left out.
+    #[arg(skip)]
+    is_attached: bool,
     services: Vec<String>,
 }
 
@@ -54,7 +56,7 @@ impl LogsArgs {
     }
 
     pub(super) fn following(services: Vec<String>) -> Self {
-        Self { follow: true, services, ..Self::default() }
+        Self { follow: true, is_attached: true, services, ..Self::default() }
     }
 }
 
@@ -66,14 +68,15 @@ pub(super) async fn logs(
 ) -> Result<u8, Failed> {
     let tail =
         args.tail.filter(|it| *it < u32::MAX).map_or(String::new(), |it| format!("&tail={it}"));
-    let one = async |job: JobId, follows: bool| {
+    let one = async |job: &ProjectJob| {
+        let (job, LogsArgs { follow, is_attached, .. }) = (job.view.id, args);
         let (names, times) = (
             if args.no_log_prefix { Names::Hidden } else { Names::Shown },
             if args.timestamps { Times::Shown } else { Times::Hidden },
         );
         let mut printer = Printer::new(Style { names, times, format: out.format });
         let mut lines = match Client::new(client.door().clone())
-            .stream(&format!("/v1/jobs/{job}/logs?follow={follows}{tail}"))
+            .stream(&format!("/v1/jobs/{job}/logs?follow={follow}&exact={is_attached}{tail}"))
             .await
         {
             Err(failed) if failed.code() == Some("not_run_yet") => return Ok(()),
@@ -92,15 +95,7 @@ pub(super) async fn logs(
         }
         follow::write(printer.rest()).await
     };
-    let all_runs = async |job: &ProjectJob| {
-        for earlier in job.earlier.iter().filter(|_| tail.is_empty()) {
-            one(*earlier, false).await.or_else(|failed| {
-                if failed.code() == Some("no_such_job") { Ok(()) } else { Err(failed) }
-            })?;
-        }
-        one(job.view.id, args.follow).await
-    };
-    try_join_all(deployment.jobs_of(&args.services)?.into_iter().map(all_runs)).await.map(|_| 0)
+    try_join_all(deployment.jobs_of(&args.services)?.into_iter().map(one)).await.map(|_| 0)
 }
 
 /// The flags that `exec` and `run` share.

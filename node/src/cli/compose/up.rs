@@ -7,11 +7,10 @@ use clap::Args;
 use gossip_core::container::Pull;
 use gossip_core::spec::COUNT_MAX;
 use starling_agent::host::dockerd::{Dockerd, Start};
-use starling_api::deploy::{ApplyRequest, JobReport};
+use starling_api::deploy::ApplyRequest;
 use starling_api::file::compose::{LocalMount, LocalUse, Stack, unseed_steps};
 use starling_api::file::project::{
-    Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpEvent,
-    UpRequest,
+    Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpRequest,
 };
 use starling_api::file::resources::{Prerequisites, Recreate};
 use starling_api::file::storage::{FILES, Move, Original, volume_name};
@@ -19,15 +18,15 @@ use starling_api::types::Complaint;
 use starling_core::view::{JobState, JobView};
 
 use super::deployment::{Deployment, Renew, Translated};
-use super::edits::{self, EditArgs};
+use super::edits::{self, Delivered, EditArgs};
 use super::local::{self, Builds};
+use super::progress::{Report, follow};
 use super::services;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::{Interrupts, or_interrupt};
-use crate::cli::job::deploy::{say, show_plan, show_verdict, warn_of_conversions};
-use crate::cli::job::run::warn_if_alone;
+use crate::cli::job::deploy::{show_plan, show_verdict, warn_of_conversions};
 use crate::cli::output::Output;
-use crate::client::{Client, Patience, parse};
+use crate::client::{Client, Patience};
 
 const PROTECTED_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,6 +85,9 @@ pub(super) struct UpArgs {
     /// Stop all services when this one exits, and return its exit code
     #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait"])]
     exit_code_from: Option<String>,
+    /// Deploy this checkout although it is unchanged and would undo a later revision
+    #[arg(long)]
+    force: bool,
     /// Show the plan and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -101,12 +103,18 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 }
 
 impl UpArgs {
-    pub(super) fn detached(dry_run: bool) -> Self {
-        Self { detach: true, dry_run, ..Self::default() }
+    pub(super) fn detached(dry_run: bool, force: bool) -> Self {
+        Self { detach: true, dry_run, force, ..Self::default() }
     }
 
     pub(super) fn of_import(seconds: u32) -> Self {
-        Self { is_import: true, wait: true, wait_timeout: Some(seconds), ..Self::default() }
+        Self {
+            is_import: true,
+            force: true,
+            wait: true,
+            wait_timeout: Some(seconds),
+            ..Self::default()
+        }
     }
 
     fn renew(&self) -> Renew {
@@ -140,6 +148,7 @@ impl UpArgs {
         }
         UpRequest {
             moves_home: self.move_home,
+            force: self.force,
             is_imported: self.is_import,
             wait_timeout_s: self.wait_timeout,
             stop_timeout_s: self.timeout,
@@ -248,21 +257,16 @@ pub(super) async fn start(
     let Translated { mut stack, home, .. } = translated;
     let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
     local::prepare(&mut stack.jobs, &deployment.view.jobs, args.builds(), client, out).await?;
-    edits::deliver(&args.edits, deployment, &stack, client, out).await?;
-    orphans(args, deployment, client, out).await?;
-    let request = args.complete(stack.into_request(home, prerequisites));
+    let paths = Delivered::of(&stack);
+    let mut request = deployment.sign(args.complete(stack.into_request(home, prerequisites)));
+    request.orphans = orphans(args, deployment, out);
+    deliver(&args.edits, (deployment, paths, &request), client, out).await?;
     let (moves, _) = deployment.view.layout.plan(&request.parts);
     if !moves.is_empty() && !deployment.view.jobs.is_empty() {
         out.note("copying the project's data; the services that use it stop meanwhile");
     }
-    let sent = send(
-        deployment,
-        &request,
-        |report| report.done.map_or(Ok(()), |done| say(&report.name, report.job, done, out)),
-        client,
-        out,
-    )
-    .await;
+    let sent =
+        follow(&format!("{}/up", deployment.route), &request, Report::Jobs, client, out).await;
     // The data may have moved although a service has failed.
     let recorded = record_moved_files(&moves, args, deployment, client, out).await;
     sent.and_then(|exit| recorded.map(|()| exit))
@@ -284,7 +288,8 @@ async fn record_moved_files(
     if deployment.view.layout.has(&step.part) == step.is_inward {
         let mut stack = deployment.translate(Renew::Nothing, client).await?.stack;
         args.adjust(&mut stack)?;
-        edits::deliver(&EditArgs::default(), deployment, &stack, client, out).await?;
+        edits::deliver(&EditArgs::default(), deployment, Delivered::of(&stack), client, out)
+            .await?;
     }
     Ok(())
 }
@@ -324,7 +329,8 @@ pub(super) async fn verdict(
             show_verdict(name, own.verdict, out);
             return Ok(());
         }
-        tokio::time::sleep(2 * POLL_INTERVAL).await;
+        tokio::time::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL / 10, 2 * POLL_INTERVAL))
+            .await;
     }
 }
 
@@ -370,30 +376,15 @@ pub(super) fn warn(
     notes.iter().for_each(|note| out.warn(&format!("warning: {note}")));
 }
 
-async fn orphans(
-    args: &UpArgs,
-    deployment: &Deployment,
-    client: &Client,
-    out: Output,
-) -> Result<(), Failed> {
+/// The services to remove.
+fn orphans(args: &UpArgs, deployment: &Deployment, out: Output) -> BTreeSet<String> {
     let all = deployment
         .view
         .jobs
         .iter()
         .filter(|job| !job.is_removed && !deployment.is_defined(&job.service));
     if args.remove_orphans {
-        let services = all.map(|job| job.service.clone()).collect();
-        return deployment
-            .act(
-                ActionRequest {
-                    timeout_s: args.timeout,
-                    ..ActionRequest::new(Action::Down, Some(services))
-                },
-                "removed",
-                client,
-                out,
-            )
-            .await;
+        return all.map(|job| job.service.clone()).collect();
     }
     for job in all.filter(|job| job.view.state.is_live()) {
         out.warn(&format!(
@@ -401,36 +392,21 @@ async fn orphans(
             job.spec.name
         ));
     }
-    Ok(())
+    BTreeSet::new()
 }
 
-/// Shows the agent's progress until the services are up.
-pub(super) async fn send(
-    deployment: &Deployment,
-    request: &UpRequest,
-    on_applied: impl Fn(&JobReport) -> Result<(), Failed>,
+/// Delivers the checkout's edits, unless the agent would refuse the request that follows them.
+pub(super) async fn deliver(
+    args: &EditArgs,
+    (deployment, paths, request): (&Deployment, Delivered, &UpRequest),
     client: &mut Client,
     out: Output,
-) -> Result<u8, Failed> {
-    let request = UpRequest { origin: deployment.origin.clone(), ..request.clone() };
-    let (mut lines, mut exit) =
-        (client.post_lines(&format!("{}/up", deployment.route), &request).await?, 0);
-    while let Some(line) = lines.next().await? {
-        match parse(&line)? {
-            UpEvent::Warning { message } => out.warn(&format!("warning: {message}")),
-            UpEvent::Applied { report } => {
-                on_applied(&report)?;
-                exit =
-                    exit.max(report.accepted.map_or(0, |accepted| warn_if_alone(&accepted, out)));
-            }
-            UpEvent::Reached { service, state } => out.note(&format!("{service}: {state}")),
-            UpEvent::Failed { error, .. } => return Err(error.into()),
-            UpEvent::Done => return Ok(exit),
-        }
+) -> Result<(), Failed> {
+    if request.origin.is_some() && !paths.is_empty() {
+        let route = format!("{}/up?check=true", deployment.route);
+        follow(&route, request, Report::Nothing, client, out).await?;
     }
-    Err(Complaint::new("broken", "the agent stopped before all services were up")
-        .hint("start it, and run this command again")
-        .into())
+    edits::deliver(args, deployment, paths, client, out).await
 }
 
 /// Shows the output of the services, and stops them at an interrupt.

@@ -65,6 +65,9 @@ pub(crate) struct DeployArgs {
     /// Preview the changes without applying them, like `starling plan`
     #[arg(long)]
     dry_run: bool,
+    /// Deploy an unchanged Compose file although it would undo a later revision
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     ack: AckArgs,
 }
@@ -95,7 +98,8 @@ pub(crate) async fn run(args: DeployArgs, client: &mut Client, out: Output) -> R
     client.wait_for_disks(args.ack);
     let text = read(&args.file)?;
     if file::compose::is_compose(&text) {
-        return crate::cli::compose::deploy(&args.file, &text, false, client, out).await;
+        return crate::cli::compose::deploy(&args.file, &text, (false, args.force), client, out)
+            .await;
     }
     if kubernetes::is_manifest(&text) {
         let report = send_text(text, "/v1/apply", client).await?;

@@ -31,6 +31,11 @@ impl JobSpec {
         (!self.is_one_off() && self.run_of.is_none()).then_some(names)
     }
 
+    /// Whether it runs a service for `starling compose`, rather than a container for Docker Compose.
+    pub fn is_compose_service(&self) -> bool {
+        self.project_service().is_some() && self.document_id().is_none() && !self.is_held()
+    }
+
     /// Whether two different jobs would run one service twice. Docker Compose has a job for each replica.
     pub fn duplicates_service(&self, other: &Self) -> bool {
         let containers = [self, other].map(|job| job.labels.contains_key(CONTAINER_LABEL));

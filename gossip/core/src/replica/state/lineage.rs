@@ -26,6 +26,28 @@ impl State {
         all
     }
 
+    /// The id by which users know a job: the first of [`Self::runs`].
+    pub fn public_id(&self, job: &JobId) -> JobId {
+        self.runs(job).first().copied().unwrap_or(*job)
+    }
+
+    /// The jobs that users know as this one, oldest first: all runs of a Compose service, or else itself.
+    pub fn runs(&self, job: &JobId) -> Vec<JobId> {
+        let is_run = |job: &JobId| {
+            self.job(job).is_some_and(|intent| !intent.removed)
+                && self.spec_of(job).is_some_and(|(_, spec)| spec.is_compose_service())
+        };
+        match is_run(job) {
+            true => self.lineage(job).into_iter().filter(is_run).collect(),
+            false => vec![*job],
+        }
+    }
+
+    /// The last of [`Self::runs`].
+    pub fn newest(&self, job: &JobId) -> JobId {
+        self.runs(job).pop().unwrap_or(*job)
+    }
+
     /// The jobs with this [`document_id`](crate::spec::JobSpec::document_id), including removed ones.
     pub fn jobs_owned_by(&self, id: &str) -> impl Iterator<Item = &JobId> + use<'_> {
         self.index.owned_by(id)

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use gossip_core::id::NodeId;
-use serde::Deserialize as _;
 use starling_api::file::project::ProjectRecord;
-use starling_api::frameworks::document::Collection;
 use starling_core::view::Ended;
 
 use super::overlap;
 use crate::backups::manifest::{Item, Job, Manifest, Outcome, Source};
 use crate::host::paths::{PROVIDED, is_provided};
 use crate::store::Reader;
+use crate::store::layouts::ProjectName;
 
 /// The operating system's own files.
 const SYSTEM: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr"];
@@ -60,7 +59,7 @@ type Paths = BTreeSet<(NodeId, String)>;
 
 pub(super) fn add(reader: Reader<'_>, manifest: &mut Manifest) {
     let (mut required, mut written) = (Paths::new(), Paths::new());
-    let mut optional = recorded_paths(reader, |record| record.data_paths);
+    let mut optional = recorded_paths(reader, |record| record.data_paths.clone());
     for (node, path) in manifest.jobs.iter().flat_map(|job| job.spec.live_paths()) {
         if reader.core.is_lost(&node) || reader.core.state().is_out(&node) {
             manifest.omitted.insert(format!(
@@ -73,7 +72,7 @@ pub(super) fn add(reader: Reader<'_>, manifest: &mut Manifest) {
     for Job { spec, nodes, last, .. } in &manifest.jobs {
         let directory = spec
             .project()
-            .and_then(|project| reader.project(&spec.namespace, project).home?.directory);
+            .and_then(|project| reader.project(&spec.namespace, project).home.clone()?.directory);
         let is_running =
             || reader.core.task_views(last, Ended::Hidden).iter().any(|task| task.node.is_some());
         for (path, is_written) in spec.binds() {
@@ -140,15 +139,14 @@ fn transient_paths(reader: Reader<'_>) -> Paths {
 }
 
 /// A project's data outlives `down`, as its volumes do.
-fn recorded_paths(reader: Reader<'_>, paths_of: fn(ProjectRecord) -> BTreeSet<String>) -> Paths {
+fn recorded_paths(reader: Reader<'_>, paths_of: fn(&ProjectRecord) -> BTreeSet<String>) -> Paths {
     let (state, mut all) = (reader.core.state(), Paths::new());
-    for document in reader.documents.list(Collection::Projects, None) {
-        if let Ok(record) = ProjectRecord::deserialize(&document.value)
-            && let Some(home) = record.home.clone()
+    for (_, record) in ProjectName::records(reader) {
+        if let Some(home) = &record.home
             && state.node(&home.node).is_some()
             && !state.is_out(&home.node)
         {
-            let paths = paths_of(record).into_iter().filter(|path| may_be_data(path));
+            let paths = paths_of(&record).into_iter().filter(|path| may_be_data(path));
             all.extend(paths.map(|path| (home.node, path)));
         }
     }

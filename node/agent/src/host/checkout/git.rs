@@ -35,6 +35,12 @@ pub(super) fn run(directory: &Path, arguments: &[&str]) -> io::Result<String> {
     }
 }
 
+/// The id of the commit that is checked out.
+pub fn head(directory: &Path) -> Option<String> {
+    top(directory)?;
+    Some(run(directory, &["rev-parse", "--verify", "HEAD"]).ok()?.trim().to_owned())
+}
+
 /// What `HEAD` has at or below a path. `None` outside a repository, and before its first commit.
 pub fn commit(path: &Path) -> io::Result<Option<Commit>> {
     if top(path).is_none() {

@@ -14,6 +14,8 @@ use crate::access::Principal;
 use crate::error::{Gone, ServiceError};
 use crate::images::ImageManager;
 use crate::images::sources::Tagging;
+use crate::store::Reader;
+use crate::store::layouts::ProjectName;
 
 pub(super) async fn protected(
     manager: &ImageManager,
@@ -63,19 +65,29 @@ pub(crate) async fn may_name_copy(manager: &ImageManager, id: Digest) -> bool {
     manager.agent.store.look(look).await.unwrap_or(false)
 }
 
-/// Whether a job of the namespace has had this content under this name.
+/// Whether a job or a revision of the namespace has had this content under this name.
 pub(super) async fn is_known_in(
     manager: &ImageManager,
     namespace: &str,
     image: &ImageSpec,
 ) -> Result<bool, Gone> {
     let (namespace, image) = (namespace.to_owned(), image.clone());
-    let look = move |core: &Core, _| {
+    let look = move |reader @ Reader { core, .. }: Reader<'_>| {
         let versions = core.state().jobs().flat_map(|(_, intent)| &intent.generations);
         let specs = versions.filter_map(|version| core.state().spec(&version.spec));
         let mut known =
             specs.filter(|spec| spec.namespace == namespace).flat_map(|spec| spec.images());
         known.any(|known| known.name == image.name && known.ids().is_superset(&image.ids()))
+            || ProjectName::records(reader).any(|(project, record)| {
+                let has = |id| {
+                    record
+                        .history
+                        .images
+                        .get(id)
+                        .is_some_and(|kept| kept.names.contains(&image.name))
+                };
+                project.namespace == namespace && image.ids().iter().all(has)
+            })
     };
-    manager.agent.store.look(look).await
+    manager.agent.store.read(look).await
 }

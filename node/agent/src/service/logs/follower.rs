@@ -78,6 +78,8 @@ pub(crate) struct Follower {
     job: JobId,
     wish: Wish,
     lines: Lines,
+    /// The earlier runs whose output comes first.
+    pub(crate) earlier: Vec<JobId>,
     /// Only some of its tasks.
     pub(crate) part: Option<Part>,
     /// Only the last lines of each.
@@ -102,6 +104,7 @@ impl Follower {
             job,
             wish,
             lines,
+            earlier: Vec::new(),
             part: None,
             tail: None,
             filter: Filter::default(),
@@ -118,6 +121,12 @@ impl Follower {
 
     /// Sends what is wished for.
     pub(crate) async fn run(&mut self) -> Result<(), Left> {
+        let own = self.job;
+        for run in std::mem::take(&mut self.earlier) {
+            self.job = run;
+            self.once().await?;
+        }
+        self.job = own;
         match self.wish {
             Wish::Past => self.once().await,
             _ => {

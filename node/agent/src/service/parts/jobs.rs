@@ -45,7 +45,7 @@ impl Service {
         change: Change,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.update_job(principal, text, ack, change).await
+        self.parts.jobs.public(self.parts.jobs.update_job(principal, text, ack, change).await).await
     }
 
     pub async fn list_jobs(
@@ -54,7 +54,8 @@ impl Service {
         query: ListQuery,
     ) -> Result<Listing<JobView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_jobs")?;
-        principal.redact(self.parts.jobs.list_jobs(principal, query).await)
+        principal
+            .redact(self.parts.jobs.public(self.parts.jobs.list_jobs(principal, query).await).await)
     }
 
     pub async fn list_workloads(
@@ -72,7 +73,9 @@ impl Service {
         text: String,
     ) -> Result<JobDetail, ServiceError> {
         principal.authorize(Role::Viewer, "inspect_job")?;
-        principal.redact(self.parts.jobs.inspect_job(principal, text).await)
+        principal.redact(
+            self.parts.jobs.public(self.parts.jobs.inspect_job(principal, text).await).await,
+        )
     }
 
     /// Fails if a task of the job may still run on an unreachable node.
@@ -92,7 +95,12 @@ impl Service {
         query: WaitQuery,
     ) -> Result<JobView, ServiceError> {
         principal.authorize(Role::Viewer, "wait_for_job")?;
-        principal.redact(self.parts.jobs.wait_for_job(principal, text, query).await)
+        principal.redact(
+            self.parts
+                .jobs
+                .public(self.parts.jobs.wait_for_job(principal, text, query).await)
+                .await,
+        )
     }
 
     pub async fn list_tasks(
@@ -102,7 +110,9 @@ impl Service {
         most: usize,
     ) -> Result<Listing<TaskView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_tasks")?;
-        principal.redact(self.parts.jobs.list_tasks(principal, query, most).await)
+        principal.redact(
+            self.parts.jobs.public(self.parts.jobs.list_tasks(principal, query, most).await).await,
+        )
     }
 
     pub async fn submit(
@@ -123,7 +133,7 @@ impl Service {
         request: ScaleRequest,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.scale(principal, job, ack, request).await
+        self.parts.jobs.public(self.parts.jobs.scale(principal, job, ack, request).await).await
     }
 
     pub async fn restart(
@@ -133,7 +143,7 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.restart(principal, job, ack).await
+        self.parts.jobs.public(self.parts.jobs.restart(principal, job, ack).await).await
     }
 
     pub async fn pause_rollout(
@@ -143,7 +153,7 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.pause_rollout(principal, job, ack).await
+        self.parts.jobs.public(self.parts.jobs.pause_rollout(principal, job, ack).await).await
     }
 
     pub async fn resume_rollout(
@@ -153,7 +163,7 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        self.parts.jobs.resume_rollout(principal, job, ack).await
+        self.parts.jobs.public(self.parts.jobs.resume_rollout(principal, job, ack).await).await
     }
 
     pub async fn rollback(
@@ -164,10 +174,11 @@ impl Service {
         version: Option<u64>,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "update_job")?;
-        match version {
+        let accepted = match version {
             Some(version) => self.parts.jobs.rollback_to(principal, job, ack, version).await,
             None => self.parts.jobs.rollback(principal, job, ack).await,
-        }
+        };
+        self.parts.jobs.public(accepted).await
     }
 
     pub async fn job_history(
@@ -215,7 +226,8 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "stop_job")?;
-        self.parts.jobs.stop_job(principal, request, text, ack).await
+        let text = self.parts.jobs.newest(text).await?;
+        self.parts.jobs.public(self.parts.jobs.stop_job(principal, request, text, ack).await).await
     }
 
     pub async fn start_job(
@@ -225,7 +237,7 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "start_job")?;
-        self.parts.jobs.start_job(principal, text, ack).await
+        self.parts.jobs.public(self.parts.jobs.start_job(principal, text, ack).await).await
     }
 
     pub async fn wait_for_launch(
@@ -245,6 +257,7 @@ impl Service {
         ack: Ack,
     ) -> Result<(Completion, Accepted), ServiceError> {
         principal.authorize(Role::Deployer, "remove_job")?;
+        let text = self.parts.jobs.newest(text).await?;
         self.parts.jobs.remove_job(principal, text, request, ack).await
     }
 
@@ -273,6 +286,8 @@ impl Service {
         text: String,
     ) -> Result<Why, ServiceError> {
         principal.authorize(Role::Viewer, "explain_job")?;
-        principal.redact(self.parts.jobs.explain_job(principal, text).await)
+        principal.redact(
+            self.parts.jobs.public(self.parts.jobs.explain_job(principal, text).await).await,
+        )
     }
 }

@@ -26,7 +26,7 @@ impl Service {
             as_of: now.wall,
             view: core.freshness(now.moment),
         };
-        Ok(self.parts.agent.store.look(listing).await?)
+        self.parts.jobs.public(Ok(self.parts.agent.store.look(listing).await?)).await
     }
 
     pub async fn host_usage(

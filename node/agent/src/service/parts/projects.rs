@@ -6,6 +6,7 @@ use starling_api::deploy::{ApplyReport, ApplyRequest};
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
 };
+use starling_api::file::revision::{DeployedConfig, RevisionList, RollbackRequest};
 use starling_api::file::storage::Reservation;
 use starling_api::frameworks::docker::Record;
 use starling_api::types::impact::{Impact, ImpactQuery};
@@ -16,6 +17,7 @@ use tokio::sync::mpsc;
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::ServiceError;
+use crate::projects::resume;
 use crate::service::Service;
 use crate::volumes::subtrees::Operation;
 
@@ -62,12 +64,47 @@ impl Service {
         principal.redact(self.parts.projects.inspect_project(principal, name).await)
     }
 
-    pub(crate) fn resume_conversions(&self) {
-        let resumed = Box::pin(crate::projects::conversion::resume(self.parts.projects.clone()));
-        self.parts
-            .agent
+    pub(crate) fn resume_projects(&self) {
+        let (agent, projects) = (&self.parts.agent, &self.parts.projects);
+        let stop = || agent.stop.clone();
+        agent
             .tasks
-            .spawn(self.parts.agent.stop.clone().run_until_cancelled_owned(resumed));
+            .spawn(stop().run_until_cancelled_owned(Box::pin(resume::migrate_conversions(
+                projects.clone(),
+            ))));
+        agent
+            .tasks
+            .spawn(stop().run_until_cancelled_owned(Box::pin(resume::run(projects.clone()))));
+    }
+
+    pub async fn project_history(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<RevisionList, ServiceError> {
+        principal.authorize(Role::Viewer, "project_history")?;
+        self.parts.projects.project_history(principal, name).await
+    }
+
+    /// It has the values of variables, which viewers do not get.
+    pub async fn deployed_config(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<DeployedConfig, ServiceError> {
+        principal.authorize(Role::Deployer, "deployed_config")?;
+        self.parts.projects.deployed_config(principal, name).await
+    }
+
+    pub async fn roll_back_project(
+        &self,
+        principal: &Principal,
+        name: &str,
+        ack: Ack,
+        request: RollbackRequest,
+    ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
+        principal.authorize(Role::Deployer, "roll_back_project")?;
+        Box::pin(self.parts.projects.roll_back(principal, name, ack, request)).await
     }
 
     pub async fn impact(
@@ -145,11 +182,11 @@ impl Service {
         &self,
         principal: &Principal,
         name: &str,
-        ack: Ack,
+        (ack, is_check): (Ack, bool),
         request: UpRequest,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         principal.authorize(Role::Deployer, "project_up")?;
-        self.parts.projects.project_up(principal, name, ack, request).await
+        Box::pin(self.parts.projects.project_up(principal, name, (ack, is_check), request)).await
     }
 
     pub async fn project_action(

@@ -221,7 +221,7 @@ pub(super) fn of_document(document: &Document) -> Vec<Need> {
         Content::Attachment(attachment) => {
             attachment.networking.iter().for_each(|own| needs.networks(own))
         }
-        Content::Container(_) | Content::Policy(_) | Content::Other => {}
+        Content::Container(_) | Content::Policy(_) | Content::Project(_) | Content::Other => {}
     }
     needs.all
 }

@@ -202,7 +202,8 @@ fn run_once(spec: &mut JobSpec) {
     }
 }
 
-fn inherit_volumes(old: &JobSpec, new: &mut ContainerSpec) {
+/// Gives a container the anonymous volumes that its predecessor mounts by name.
+pub fn inherit_volumes(old: &JobSpec, new: &mut ContainerSpec) {
     for volume in inherited_volumes(old) {
         new.mounts.retain(|mount| !(mount.is_anonymous() && mount.target() == volume.target()));
         if !new.has_mount_at(volume.target()) {

@@ -420,18 +420,13 @@ impl Stack {
         hostnames.retain(|service, _| self.jobs.iter().any(|job| job.service == *service));
         let services = self.jobs.into_iter().map(request).collect();
         UpRequest {
-            home,
-            origin: None,
-            moves_home: false,
-            is_imported: false,
             hostnames,
             services,
             prerequisites,
             profiles: self.profiles,
-            wait_timeout_s: None,
-            stop_timeout_s: None,
             copies: self.copies,
             parts,
+            ..UpRequest::new(home)
         }
     }
 }

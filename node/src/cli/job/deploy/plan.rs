@@ -51,7 +51,7 @@ pub(crate) async fn warn_of_conversions(
 pub(crate) async fn plan(args: PlanArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
     let text = read(&args.file)?;
     if starling_api::file::compose::is_compose(&text) {
-        return crate::cli::compose::deploy(&args.file, &text, true, client, out).await;
+        return crate::cli::compose::deploy(&args.file, &text, (true, false), client, out).await;
     }
     let report = if starling_api::frameworks::kubernetes::is_manifest(&text) {
         send_text(text, "/v1/diff", client).await?

@@ -1,0 +1,112 @@
+//! `compose history`, `rollback` and `config --deployed`.
+
+use clap::Args;
+use serde_json::json;
+use starling_agent::host::clock::wall_now;
+use starling_api::file::project::Condition;
+use starling_api::file::revision::{DeployedConfig, RevisionList, RevisionState, RollbackRequest};
+use starling_api::times::age;
+
+use super::deployment::Deployment;
+use super::progress::{Report, follow};
+use super::up::verdict;
+use crate::cli::errors::Failed;
+use crate::cli::output::table::Table;
+use crate::cli::output::{Format, Output};
+use crate::client::Client;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct RollbackArgs {
+    /// A number from `history` [default: the last good revision before the version that runs]
+    revision: Option<u64>,
+    /// Wait until the services are running and healthy
+    #[arg(long)]
+    wait: bool,
+    /// Give up waiting after this many seconds
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u32>,
+    /// Kill a container that is stopped after this many seconds
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u32>,
+}
+
+fn warn(warnings: &[String], out: Output) {
+    warnings.iter().for_each(|warning| out.warn(&format!("warning: {warning}")));
+}
+
+pub(super) async fn history(
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let list: RevisionList =
+        client.wait_for(&format!("{}/revisions", deployment.route)).await?.parse()?;
+    warn(&list.warnings, out);
+    let (now, mut table) =
+        (wall_now(), Table::new(["REVISION", "AGE", "STATE", "BY", "SOURCE", "CHANGES"]));
+    for revision in &list.items {
+        let state = match (revision.state, revision.is_current) {
+            (RevisionState::Applying, _) => "applying",
+            (RevisionState::Failed, true) => "current, failed",
+            (_, true) => "current",
+            (RevisionState::Failed, false) => "failed",
+            (RevisionState::RolledBack, false) => "rolled back",
+            (RevisionState::Applied, false) => "replaced",
+        };
+        let (author, mut changes) = (&revision.author, revision.changes.iter().cloned());
+        table.row([
+            revision.number.to_string(),
+            age(now, author.time),
+            state.to_owned(),
+            author.actor.clone().unwrap_or_default(),
+            author.source.to_string(),
+            changes.next().unwrap_or_default(),
+        ]);
+        for change in changes {
+            let mut row: [String; 6] = Default::default();
+            row[5] = change;
+            table.row(row);
+        }
+    }
+    match out.format {
+        Format::Json => out.json(json!(list).to_string().as_bytes())?,
+        Format::Quiet => {
+            list.items.iter().try_for_each(|each| out.line(&each.number.to_string()))?
+        }
+        Format::Human => out.table(&table)?,
+    }
+    Ok(0)
+}
+
+pub(super) async fn rollback(
+    args: RollbackArgs,
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<u8, Failed> {
+    let request = RollbackRequest {
+        to: args.revision,
+        until: args.wait.then_some(Condition::Healthy),
+        wait_timeout_s: args.wait_timeout,
+        stop_timeout_s: args.timeout,
+    };
+    let exit =
+        follow(&format!("{}/rollback", deployment.route), &request, Report::Jobs, client, out)
+            .await?;
+    let view = &deployment.view;
+    if !(view.volumes.is_empty() && view.paths.is_empty() && view.layout.is_empty()) {
+        out.note("note: volumes and mounted directories keep their present data");
+    }
+    verdict(deployment, client, out).await.map(|()| exit)
+}
+
+pub(super) async fn deployed(
+    deployment: &Deployment,
+    client: &mut Client,
+    out: Output,
+) -> Result<serde_json::Value, Failed> {
+    let found: DeployedConfig =
+        client.wait_for(&format!("{}/config", deployment.route)).await?.parse()?;
+    warn(&found.warnings, out);
+    Ok(found.config.into())
+}
