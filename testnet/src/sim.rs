@@ -23,6 +23,7 @@ pub mod load;
 mod mixed;
 mod mutant;
 mod partial;
+pub mod projects;
 pub mod ring;
 mod rumours;
 mod schedule;

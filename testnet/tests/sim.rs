@@ -290,3 +290,23 @@ fn the_impact_of_a_loss_is_what_happens() {
     }
     assert_eq!(outcomes, [Outcome::Moves, Outcome::Continues, Outcome::Stops].into());
 }
+
+#[test]
+fn no_acknowledged_change_of_a_project_is_lost() {
+    let (mut acknowledged, mut refused) = (0, 0);
+    for seed in 1..=2000 {
+        let outcome = sim::projects::run(seed, None);
+        assert!(outcome.lost.is_empty(), "seed {seed}: {outcome:?}");
+        acknowledged += outcome.acknowledged;
+        refused += outcome.refused;
+    }
+    assert!(acknowledged > 10_000 && refused > 10_000, "{acknowledged} {refused}");
+}
+
+#[test]
+fn each_flaw_in_the_order_of_a_project_loses_a_change() {
+    for flaw in sim::projects::FLAWS {
+        let is_caught = |seed| !sim::projects::run(seed, Some(flaw)).lost.is_empty();
+        assert!((1..=FLAWED_SEEDS_MAX).any(is_caught), "{flaw:?}");
+    }
+}

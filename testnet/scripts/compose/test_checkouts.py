@@ -108,7 +108,7 @@ def test_other_checkouts_of_a_project_are_accepted(cluster):
     (named.files.parent).rename(named.files.parent.with_name("moved"))
     assert application(new_project(cluster, "moved/stack", n2), "edited").up() == ["db"]
 
-    second = application(new_project(cluster, "app/releases/2/stack"), "app")
+    second = application(new_project(cluster, "app/releases/2/stack"), "second")
     (second.files.parents[2] / "current").symlink_to("releases/2")
     assert Project(n1, second.directory.parents[2] / "current/stack").up() == ["db"]
 

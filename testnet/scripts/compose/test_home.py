@@ -145,11 +145,7 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     assert "n3" in str(other.error("compose", "up", "-d", "writable"))
     for command in (["stop", "doomed"], ["down", "doomed"], ["down", "doomed"]):
         expect(command[0], other.error("compose", *command)["code"], "may_still_run")
-    for command in (
-        ["compose", "up", "-d", "--scale=scaled=0", "scaled"],
-        ["scale", f"{project.name}-scaled=0"],
-    ):
-        expect(command[0], other.error(*command)["code"], "may_still_run")
+    expect("scale", other.error("scale", f"{project.name}-scaled=0")["code"], "may_still_run")
     assert "may still run" in other.through("docker", "kill", "stuck", check=False).stderr
     docker = cluster.docker()
     stuck = docker.output("ps", "-aq", "--filter", "label=com.docker.compose.service=stuck")

@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 from ..cluster import DOCKER_SOCKET
@@ -16,6 +17,8 @@ from ..docker.client import install_tools
 from ..kubernetes.install import install_kubectl
 from ..kubernetes.kubectl import write_kubeconfig
 from .model import Violation
+
+HTTPS_PORT = 7829
 
 
 class Clients:
@@ -69,6 +72,16 @@ class Clients:
             run(self.host.binary, "login", token, env=env)
             self._logged_in = True
         return self._run(self.host.binary, ["--peer", self.host.address, *args], env)
+
+    def deployer(self, *args: Arg) -> str:
+        """Run `starling ARGS` as a CI job does, with a new token for one namespace."""
+        home = Path(mkdtemp(dir=self._home))
+        token = self.starling("token", "create", "-q", "--role=deployer", "--namespace=default")
+        (home / "ca.pem").write_text(self.starling("token", "ca"))
+        env = {"HOME": str(home), "STARLING_DATA": str(home), "STARLING_TOKEN": token.strip()}
+        url = f"https://{self.host.address}:{HTTPS_PORT}"
+        self._run(self.host.binary, ["context", "add", "ci", url, "--ca", home / "ca.pem"], env)
+        return self._run(self.host.binary, ["--context=ci", *args], env)
 
     def docker(self, *args: Arg, accept: Sequence[str] = ()) -> str:
         return self._run(self._tools.docker, args, self._docker_env(), accept=accept)

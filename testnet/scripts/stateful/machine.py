@@ -24,6 +24,7 @@ from hypothesis.stateful import (
 from ..backups.repositories import install_rclone
 from ..cluster import ALL_CLIENTS, Cluster, Setup, install_clients, start_cluster
 from ..common import Failure, apt_install
+from .clients import HTTPS_PORT
 from .front_ends import FRONT_ENDS
 from .model import Violation
 from .operations import OPERATIONS, Choices, NotApplicable
@@ -44,7 +45,7 @@ def _install() -> None:
     store_image(0, declares_volume=False)
 
 
-SETUP = Setup(flags=ALL_CLIENTS.flags, install=_install)
+SETUP = Setup(flags=[*ALL_CLIENTS.flags, f"--http-listen=0.0.0.0:{HTTPS_PORT}"], install=_install)
 
 
 @dataclass

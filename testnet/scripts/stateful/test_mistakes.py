@@ -23,6 +23,9 @@ def test_no_mistake_costs_a_record(cluster: Cluster) -> None:
     for index in range(2):
         mistakes.unrelated_checkout(world, Choices([index]))
     mistakes.old_checkout(world, Choices([0]))
+    lifecycle.update(world, Choices([0]))
+    # A deployer on another node rolls back, and runs `up` in a copy of the checkout.
+    mistakes.commands_from_anywhere(world, Choices([0, 1, 2, 1, 0, 1]))
     # The primary is isolated, and still has its lease at the first command.
     mistakes.commands_in_partition(world, Choices([0]))
     round_.finish()

@@ -141,6 +141,11 @@ class StarlingCompose(Project):
         self.compose("up", "-d", *self.up_flags)
         self.up_flags = []
 
+    def reassert(self) -> None:
+        """Deploy the checkout over whatever another source has released."""
+        self.compose("up", "-d", "--force", *self.up_flags)
+        self.up_flags = []
+
     def restart(self) -> None:
         self.compose("restart")
 

@@ -2,11 +2,12 @@
 
 import json
 import shutil
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
 
-from ...common import Arg
+from ...common import Arg, Failure
 from ...common.hosts import partitioned
 from ..front_ends.compose import Project, StarlingCompose
 from ..store import RECORDS
@@ -76,3 +77,41 @@ def old_checkout(world: World, choose: Choices) -> bool:
     world.attempt(partial(project.clients.operator, "compose", "-f", file, "up", "-d"))
     world.check_replicas()
     return True
+
+
+# None of them deletes data, so the model does not change.
+COMMANDS = (
+    ["rollback"],
+    ["up", "-d"],
+    ["rollback", "1"],
+    ["up", "-d", "--force", "--force-recreate"],
+    ["history"],
+    ["restart"],
+    ["stop"],
+    ["config", "--deployed"],
+    ["start"],
+    ["kill"],
+    ["down"],
+)
+
+
+@operation(weight=8, group=MISTAKES)
+def commands_from_anywhere(world: World, choose: Choices) -> bool:
+    """Someone else types two commands, also during a fault. The owner then deploys again."""
+    only_if(not world.restored)
+    running = world.available(State.RUNNING)
+    project = choose([each for each in running if isinstance(each, StarlingCompose)])
+    clients = world.clients[choose(world.cluster.powered)]
+    client = choose([clients.starling, clients.operator, clients.deployer])
+    directory = project.directory
+    if choose([False, True]):
+        directory = shutil.copytree(directory, _same_name(world, project))
+    commands = [choose(COMMANDS), choose(COMMANDS)]
+
+    def type_and_deploy() -> None:
+        while commands:
+            with suppress(Failure):
+                client("compose", "-f", directory / project.file.name, *commands.pop(0))
+        project.reassert()
+
+    return world.change(project, type_and_deploy)

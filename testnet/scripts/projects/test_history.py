@@ -1,0 +1,188 @@
+"""A project's revisions: their history, rollbacks, and the one order in which they are made."""
+
+import json
+import subprocess
+
+import pytest
+
+from ..common import wait_until
+from ..common.hosts import partitioned
+from ..compose.steps import (
+    Project,
+    cut_power,
+    eventually,
+    home_project,
+    job_names,
+    remote_project,
+    service,
+)
+from .steps import (
+    TIMEOUT,
+    append,
+    contents,
+    project_volume,
+    wait_for_services,
+    wait_for_verdict,
+    without_checkout,
+)
+
+
+def history(project):
+    return json.loads(project.cli("--json", "compose", "history").stdout)["items"]
+
+
+def states(project):
+    return [revision["state"] for revision in history(project)]
+
+
+def release(project, version, **keys):
+    app = service(restart="always", environment={"VERSION": version}, volumes=["rows:/db"], **keys)
+    project.define({"app": app}, volumes={"rows": None})
+
+
+def version(project):
+    return project.sh("app", "echo $VERSION")
+
+
+def test_a_rollback_restores_settings_and_secrets_and_keeps_data(cluster):
+    project = home_project(cluster, "ledger")
+    for name in ("one", "two", "three"):
+        project.write({"key": f"key-{name}"})
+        app = service(
+            restart="always", environment={"VERSION": name}, volumes=["rows:/db"], secrets=["key"]
+        )
+        services = {"app": app, **({"cache": service()} if name == "three" else {})}
+        project.define(services, volumes={"rows": None}, secrets={"key": {"file": "key"}})
+        project.up()
+        append(project, "app", ["/db/rows"], name)
+    assert project.up() == []
+    revisions = history(project)
+    assert [revision["number"] for revision in revisions] == [1, 2, 3]
+    assert revisions[2]["source"]["directory"] == str(project.directory)
+    assert cluster.first.name in revisions[2]["actor"]
+    changes = " ".join(revisions[2]["changes"])
+    assert all(word in changes for word in ("VERSION", "cache", "ledger_key"))
+    assert "three" not in changes
+
+    # This node has no checkout.
+    elsewhere = Project(cluster.hosts[1], project.directory.with_name("empty"))
+    for name in ("two", "one"):
+        elsewhere.compose("-p", project.name, "rollback", "--wait")
+        assert project.sh("app", "echo $VERSION $(cat /run/secrets/key)") == f"{name} key-{name}"
+    assert set(project.nodes()) == {"app"}
+    assert project.error("compose", "rollback")["code"] == "no_such_revision"
+    assert states(project) == ["applied", "rolled-back", "rolled-back", "rolled-back", "applied"]
+    deployed = project.compose("config", "--deployed", "--format=json").stdout
+    assert json.loads(deployed)["services"]["app"]["environment"] == {"VERSION": "one"}
+    assert "key-one" not in deployed
+
+    assert project.error("compose", "up", "-d")["code"] == "newer_revision"
+    assert version(project) == "one"
+    project.compose("rollback", "--wait", "3")
+    assert (version(project), set(project.nodes())) == ("three", {"app", "cache"})
+    assert project.up() == []
+    assert contents(project, "app", ["/db/rows"]) == {"/db/rows": "one two three"}
+    project.compose("down", "-v")
+    assert history(project) == []
+
+
+def test_an_unchanged_checkout_does_not_undo_another_source(cluster):
+    desk, ci = home_project(cluster, "portal"), remote_project(cluster, "portal")
+    release(desk, "one")
+    desk.up()
+    release(ci, "two")
+    ci.up()
+    assert desk.error("compose", "up", "-d")["code"] == "newer_revision"
+    assert desk.error("deploy", "compose.yaml")["code"] == "newer_revision"
+    assert (version(desk), len(history(desk))) == ("two", 2)
+    desk.up("--force")
+    assert version(desk) == "one"
+
+    release(ci, "three")
+    assert desk.request("POST /v1/apply", ci.as_request())[0] == 200
+    assert history(desk)[-1]["source"] == {"kind": "api"}
+    assert desk.error("compose", "up", "-d")["code"] == "newer_revision"
+    release(desk, "four")
+    desk.up()
+    assert version(desk) == "four"
+
+    desk.cli("scale", "portal-app=0")
+    eventually("the last source", lambda: history(desk)[-1]["source"], {"kind": "commands"})
+    assert desk.up() == ["app"]
+
+
+def test_a_service_keeps_its_job_and_its_log(cluster):
+    project = home_project(cluster, "steady")
+
+    def define(word):
+        project.define({"app": service(f"echo {word}")})
+
+    def job():
+        return json.loads(project.cli("--json", "inspect", "steady-app").stdout)["id"]
+
+    define("first")
+    project.up()
+    original = job()
+    project.compose("stop")
+    project.compose("start")
+    define("second")
+    project.up()
+    assert (job(), job_names(cluster)) == (original, ["steady-app"])
+    words = ["first", "first", "second"]
+    eventually("the log", lambda: project.cli("logs", original).stdout.split(), words)
+    assert project.compose("logs", "--no-log-prefix").stdout.split() == words
+    versions = json.loads(project.cli("--json", "rollout", "history", original).stdout)["items"]
+    assert [item["current"] for item in versions] == [False, True]
+    project.cli("stop", original)
+    assert project.nodes() == {}
+    project.cli("rm", original)
+    assert job_names(cluster) == []
+
+
+@pytest.mark.fresh_cluster
+def test_a_node_that_cannot_reach_the_home_changes_nothing(cluster):
+    project = home_project(cluster, "remote")
+    for name in ("one", "two"):
+        release(project, name)
+        project.up()
+    stale = without_checkout(cluster.hosts[1], project)
+    assert len(history(stale)) == 2
+    with partitioned(stale.client):
+        release(project, "three")
+        project.up()
+        release(stale, "stale")
+        for command in (["up", "-d"], ["rollback"]):
+            assert stale.error("compose", *command)["code"] == "home_unreachable"
+    eventually("the revisions", lambda: states(stale), ["applied"] * 3)
+    assert version(project) == "three"
+
+
+@pytest.mark.fresh_cluster
+def test_the_next_primary_finishes_a_revision(cluster):
+    home, project = cluster.first, home_project(cluster, "resumed")
+
+    def define(name):
+        health = {"test": ["CMD", "test", "-e", f"/db/{name}"], "interval": "200ms", "retries": 999}
+        keys = {"restart": "always", "environment": {"VERSION": name}, "volumes": ["rows:/db"]}
+        db = service("touch /db/one", healthcheck=health, **keys)
+        app = service(depends_on={"db": {"condition": "service_healthy"}}, **keys)
+        project.define({"db": db, "app": app}, volumes={"rows": None})
+
+    define("one")
+    project.up("--copies=2")
+    successor = project_volume(cluster, project).wait_healthy(home).replica
+    wait_for_verdict(home, project, survives=True)
+    moved = without_checkout(successor, project)
+    define("two")
+    with subprocess.Popen(project.argv("compose", "up", "-d")):
+        try:
+            eventually("the new database", lambda: moved.sh("db", "echo $VERSION"), "two")
+        finally:
+            cut_power(home)
+    wait_until("the database", lambda: moved.sh("db", "touch /db/two; echo ready"), TIMEOUT)
+    wait_for_services(successor, project, ["app", "db"])
+    eventually("the application", lambda: version(moved), "two")
+    eventually("the revisions", lambda: states(moved), ["applied"] * 2)
+    moved.compose("rollback", "--wait")
+    cluster.recover()
+    eventually("the version after the old home is back", lambda: version(project), "one")
