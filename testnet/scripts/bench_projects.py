@@ -1,6 +1,6 @@
-"""Time a Compose project's failover, from its host's power cut until all containers run again.
+"""Time a Compose project's commands, and its failover from a power cut until all containers run.
 
-The project has `--copies 2` and four busybox services, three of them in a chain of dependencies.
+For the failover it has `--copies 2` and four busybox services, three of them in a chain.
 Each round has a new cluster of three hosts with the default delays. Use a release build.
 """
 
@@ -9,6 +9,7 @@ import statistics
 import time
 from pathlib import Path
 
+from .bench_project_commands import compare
 from .cluster import Setup, start_cluster
 from .common import Failure, Report, argument_parser, expect, run_main, wait_until
 from .common.hosts import Host
@@ -42,11 +43,16 @@ STATEFUL = ("db", "cache", "app")
 def main() -> int:
     parser = argument_parser("bench projects", __doc__)
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(default: 5)")
+    parser.add_argument("--only", choices=["commands", "failover"])
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
-    median = statistics.median(measure(args.starling) for _ in range(args.rounds))
     report = Report()
+    if args.only != "failover":
+        compare(args.starling, args.rounds, report)
+    if args.only == "commands":
+        return report.finish()
+    median = statistics.median(measure(args.starling) for _ in range(args.rounds))
     with report.test(f"all containers run again after a median of {median:.1f} s"):
         if median > TARGET_SECONDS:
             raise Failure(f"the target is at most {TARGET_SECONDS} s")

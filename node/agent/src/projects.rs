@@ -10,17 +10,13 @@ pub(crate) mod duplicates;
 mod home;
 pub(crate) mod impact;
 mod inventory;
-mod observed;
 pub(crate) mod outdated;
 mod parser;
 mod preflight;
 mod prerequisites;
 mod progress;
 mod replace;
-pub(crate) mod resume;
-mod revisions;
-mod rollback;
-mod rollout;
+pub(crate) mod revisions;
 pub(crate) mod storage;
 mod transfer;
 mod up;
@@ -77,7 +73,7 @@ pub(crate) struct Projects {
     recording: std::sync::Arc<tokio::sync::Mutex<()>>,
     /// Held while data is copied into a project volume, or out of one.
     converting: std::sync::Arc<tokio::sync::Mutex<()>>,
-    running: rollout::Running,
+    running: revisions::rollout::Running,
 }
 
 impl Projects {
@@ -102,7 +98,7 @@ impl Projects {
             parser: Parser::default(),
             recording: std::sync::Arc::default(),
             converting: std::sync::Arc::default(),
-            running: rollout::Running::default(),
+            running: revisions::rollout::Running::default(),
         }
     }
 

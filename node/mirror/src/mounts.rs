@@ -129,11 +129,12 @@ pub(crate) fn detach(point: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn await_release(image: &Path) -> io::Result<()> {
-    for _ in 0..100 {
+    // These pauses add up to 10 s.
+    for pause in 1..=140 {
         if run("losetup", &["--associated"], &[image])?.is_empty() {
             return Ok(());
         }
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(pause));
     }
     Err(io::Error::other("another program keeps the new file system open"))
 }

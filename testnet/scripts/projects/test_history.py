@@ -118,7 +118,7 @@ def test_a_service_keeps_its_job_and_its_log(cluster):
         project.define({"app": service(f"echo {word}")})
 
     def job():
-        return json.loads(project.cli("--json", "inspect", "steady-app").stdout)["id"]
+        return json.loads(project.cli("--json", "inspect", "steady-app").stdout)[0]["id"]
 
     define("first")
     project.up()

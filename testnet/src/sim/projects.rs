@@ -15,11 +15,13 @@ const VOTERS: usize = 3;
 /// The last node is no voter.
 const NODES: usize = VOTERS + 1;
 const PENDING_MAX: usize = 4;
+/// In steps, from each node to the next.
+const CLOCK_SKEW: usize = 100;
 
 /// A mutant of the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// Of two records the one that was written later wins.
+    /// Of two records the one wins that was written later by its node's clock.
     LastWriterWins,
     /// A node that cannot reach the primary writes the record itself.
     WritesWhenCutOff,
@@ -136,7 +138,7 @@ impl World {
         let own = &mut self.nodes[node].record;
         let changes = parent.changes.iter().copied().chain([change]).collect();
         let order = own.order.next(term.map(|term| (Authority::Volume(1), term)));
-        *own = Record { order, written_at: self.now, changes };
+        *own = Record { order, written_at: self.now + node * CLOCK_SKEW, changes };
     }
 
     fn propose(&mut self) {

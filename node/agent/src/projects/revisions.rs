@@ -1,5 +1,10 @@
 //! Commits a request as the next revision of its project, and reads the history.
 
+mod observed;
+pub(crate) mod resume;
+mod rollback;
+pub(super) mod rollout;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,10 +18,10 @@ use starling_api::objects::Base64;
 use starling_api::types::Complaint;
 use starling_core::effect::Ack;
 
+use self::observed::{Observed, ServiceJob};
 use super::Projects;
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
-use super::observed::{Observed, ServiceJob};
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
 use crate::host::clock::wall_now;

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
+use super::revisions::rollout::Run;
 use super::revisions::{Committed, Purpose};
-use super::rollout::Run;
 use super::{Projects, preflight};
 use crate::access::Principal;
 use crate::error::ServiceError;

@@ -36,11 +36,14 @@ use super::{VolumeManager, blocking, change, summary};
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
 use crate::host::usage::Space;
-use crate::store::host;
+use crate::store::{Interest, host};
 
 /// The daemon's TCP port is the member port plus this.
 const PORT_OFFSET: u16 = 3;
 const INTERVAL: Duration = Duration::from_millis(250);
+/// A new volume needs several passes on each node before it is ready, and a command waits for that.
+const NEW_INTERVAL: Duration = Duration::from_millis(15);
+const NEW_FOR: Duration = Duration::from_secs(1);
 /// A replica takes over no sooner than this after the primary's lease has ended.
 const LEASE_MARGIN: Duration = Duration::from_millis(mirror::PROMOTE_AFTER - mirror::LEASE);
 /// How long a shutdown waits for a file system that cannot be written back.
@@ -212,18 +215,39 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     };
     discard_snapshots(client.store.clone()).await;
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
+    let (mut objects, mut hurry_until) =
+        (manager.agent.store.watch(Interest::Everything), Instant::now());
     loop {
+        let known = mirror_ids(&manager).await?;
         let is_active = manager
             .mirrors
             .closing
             .run_until_cancelled(pass(&manager, client, &mut locals))
             .await
             .ok_or(Gone)??;
-        tokio::time::sleep(INTERVAL).await;
-        if !is_active {
-            changes.changed().await.map_err(|_closed| Gone)?;
+        let pause = async {
+            tokio::time::sleep(if Instant::now() < hurry_until { NEW_INTERVAL } else { INTERVAL })
+                .await;
+            if is_active { Ok(()) } else { changes.changed().await.map_err(|_closed| Gone) }
+        };
+        let is_added = async || Ok::<_, Gone>(!mirror_ids(&manager).await?.is_subset(&known));
+        let addition = async {
+            while objects.next().await?.objects.is_empty() || !is_added().await? {}
+            Ok(())
+        };
+        tokio::select! { ended = pause => ended?, added = addition => added? }
+        if is_added().await? {
+            hurry_until = Instant::now() + NEW_FOR;
         }
     }
+}
+
+async fn mirror_ids(manager: &VolumeManager) -> Result<BTreeSet<u64>, Gone> {
+    manager
+        .agent
+        .store
+        .look(|core, _| core.state().mirrors().map(|mirror| mirror.id).collect())
+        .await
 }
 
 fn endpoints(node: &NodeId, card: &NodeCard, connected: &[gossip::Peer]) -> Vec<SocketAddr> {

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::ServiceError;
-use crate::projects::resume;
+use crate::projects::revisions::resume;
 use crate::service::Service;
 use crate::volumes::subtrees::Operation;
 

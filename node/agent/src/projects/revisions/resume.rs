@@ -14,15 +14,15 @@ use starling_api::file::revision::{Digest, Rollout, fingerprint};
 use starling_core::effect::Ack;
 use tokio::time::{Instant, sleep};
 
-use super::Projects;
-use super::conversion::Conversion;
-use super::inventory::ProjectName;
+use super::Purpose;
 use super::observed::Observed;
-use super::revisions::Purpose;
 use super::rollout::Run;
 use crate::access::Principal;
 use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::objects::projects::sequencer::Sequencer;
+use crate::projects::Projects;
+use crate::projects::conversion::Conversion;
+use crate::projects::inventory::ProjectName;
 use crate::store::projects::is_ordered;
 use crate::store::{Changes, Interest, Reader};
 
@@ -246,7 +246,7 @@ impl Projects {
 
     /// Adds a rollout that returns the running services to the current revision, after a former sequencer
     /// has changed them behind a partition.
-    pub(super) async fn reapply(
+    pub(in crate::projects) async fn reapply(
         &self,
         project: &ProjectName,
         record: &mut ProjectRecord,

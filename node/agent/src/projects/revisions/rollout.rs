@@ -21,13 +21,13 @@ use tokio::sync::{SetOnce, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::actions::{Cancel, Operator};
-use super::conversion::Conversion;
-use super::inventory::Member;
-use super::replace::{Replacement, port_taken};
-use super::{Projects, progress};
 use crate::error::ServiceError;
 use crate::objects::projects::changed_before;
+use crate::projects::actions::{Cancel, Operator};
+use crate::projects::conversion::Conversion;
+use crate::projects::inventory::Member;
+use crate::projects::replace::{Replacement, port_taken};
+use crate::projects::{Projects, progress};
 use crate::store::admission::Port;
 
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -35,17 +35,17 @@ const EVENTS_WAITING: usize = 64;
 
 /// The ids of the rollouts that this agent is applying.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Running(Arc<Mutex<BTreeSet<u32>>>);
+pub(in crate::projects) struct Running(Arc<Mutex<BTreeSet<u32>>>);
 
 /// Keeps a rollout from being resumed, until it is dropped.
-pub(super) struct Claim(Running, u32);
+pub(in crate::projects) struct Claim(Running, u32);
 
 impl Running {
-    pub(super) fn has(&self, id: u32) -> bool {
+    pub(in crate::projects) fn has(&self, id: u32) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
-    pub(super) fn claim(&self, id: u32) -> Option<Claim> {
+    pub(in crate::projects) fn claim(&self, id: u32) -> Option<Claim> {
         let is_free = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
         is_free.then(|| Claim(self.clone(), id))
     }
@@ -58,15 +58,15 @@ impl Drop for Claim {
 }
 
 /// What to apply.
-pub(super) struct Run {
-    pub(super) conversion: Conversion,
+pub(in crate::projects) struct Run {
+    pub(in crate::projects) conversion: Conversion,
     /// `None` for a request that changes no job, and has no rollout in the record.
-    pub(super) claim: Option<Claim>,
+    pub(in crate::projects) claim: Option<Claim>,
     /// The revision that the request has made.
-    pub(super) makes: Option<u64>,
+    pub(in crate::projects) makes: Option<u64>,
     /// The services that an interrupted attempt has applied.
-    pub(super) applied: BTreeSet<String>,
-    pub(super) ack: Ack,
+    pub(in crate::projects) applied: BTreeSet<String>,
+    pub(in crate::projects) ack: Ack,
 }
 
 struct Applier<'a> {
@@ -88,7 +88,11 @@ struct Applied {
 
 impl Projects {
     /// Reports the `first` events, and then its own.
-    pub(super) fn roll_out(&self, run: Run, first: Vec<UpEvent>) -> mpsc::Receiver<UpEvent> {
+    pub(in crate::projects) fn roll_out(
+        &self,
+        run: Run,
+        first: Vec<UpEvent>,
+    ) -> mpsc::Receiver<UpEvent> {
         let UpRequest { wait_timeout_s, stop_timeout_s, .. } = run.conversion.request;
         let limit = wait_timeout_s
             .filter(|seconds| *seconds > 0)

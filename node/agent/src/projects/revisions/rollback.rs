@@ -12,12 +12,12 @@ use starling_api::types::Complaint;
 use starling_core::effect::Ack;
 use tokio::sync::mpsc;
 
-use super::Projects;
-use super::inventory::ProjectName;
-use super::revisions::{Purpose, not_deployed};
+use super::{Purpose, not_deployed};
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::objects::projects::contents;
+use crate::projects::Projects;
+use crate::projects::inventory::ProjectName;
 
 fn refusal(number: u64, why: String, hint: String) -> ServiceError {
     let complaint =

@@ -11,36 +11,36 @@ use starling_api::file::project::{Home, NUMBER_LABEL, ProjectJob, ProjectRecord}
 use starling_api::file::revision::{Author, Definition, Digest, Source, fingerprint};
 use starling_core::effect::Ack;
 
-use super::inventory::{Member, ProjectName};
-use super::{Projects, revisions};
 use crate::error::{Gone, ServiceError};
 use crate::host::clock::wall_now;
 use crate::objects::StoredValue;
 use crate::objects::projects::Proposal;
+use crate::projects::Projects;
+use crate::projects::inventory::{Member, ProjectName};
 use crate::store::{Reader, Retries};
 
 /// The job that runs a service, or ran it last.
 #[derive(Debug)]
-pub(super) struct ServiceJob {
-    pub(super) spec: JobSpec,
-    pub(super) fingerprint: Digest,
+pub(in crate::projects) struct ServiceJob {
+    pub(in crate::projects) spec: JobSpec,
+    pub(in crate::projects) fingerprint: Digest,
     /// Changes with each update and each start.
-    pub(super) generation: Digest,
-    pub(super) is_live: bool,
+    pub(in crate::projects) generation: Digest,
+    pub(in crate::projects) is_live: bool,
 }
 
 /// What a project has in the cluster at one moment.
 #[derive(Debug)]
-pub(super) struct Observed {
+pub(in crate::projects) struct Observed {
     home: Home,
-    pub(super) services: BTreeMap<String, ServiceJob>,
+    pub(in crate::projects) services: BTreeMap<String, ServiceJob>,
     /// The version of each secret and config that they use.
     values: BTreeMap<ObjectName, (Kind, Digest)>,
 }
 
 impl Observed {
     /// In the form of [`History::observed`](starling_api::file::revision::History::observed).
-    pub(super) fn digests(&self) -> BTreeMap<String, Digest> {
+    pub(in crate::projects) fn digests(&self) -> BTreeMap<String, Digest> {
         let services = self.services.iter().map(|(name, job)| (name.clone(), job.fingerprint));
         services
             .chain(self.values.iter().map(|(name, (_, version))| (name.to_string(), *version)))
@@ -48,7 +48,7 @@ impl Observed {
     }
 
     /// Whether the history has seen all of it.
-    pub(super) fn is_recorded(&self, record: &ProjectRecord) -> bool {
+    pub(in crate::projects) fn is_recorded(&self, record: &ProjectRecord) -> bool {
         self.digests().iter().all(|(key, digest)| record.history.observed.get(key) == Some(digest))
     }
 }
@@ -60,7 +60,7 @@ fn is_service(job: &ProjectJob) -> bool {
 }
 
 impl Projects {
-    pub(super) async fn observe(
+    pub(in crate::projects) async fn observe(
         &self,
         project: &ProjectName,
     ) -> Result<(Arc<ProjectRecord>, Observed), Gone> {
@@ -101,7 +101,7 @@ impl Projects {
 
     /// Gets the project's acknowledged changes, and records those that have no revision. It fails if this
     /// node cannot reach the sequencer.
-    pub(super) async fn catch_up(
+    pub(in crate::projects) async fn catch_up(
         &self,
         project: &ProjectName,
         moves_home: bool,
@@ -146,7 +146,7 @@ impl Projects {
                     history.reject_current();
                 }
                 let author = Author { time: wall_now(), actor: self.last_actor(project), source };
-                chunks = revisions::push(history, author, (&current, &next)).await?.0;
+                chunks = super::push(history, author, (&current, &next)).await?.0;
             }
             history.observed = observed.digests();
         }
@@ -208,7 +208,7 @@ impl Projects {
         Ok((next, source, is_undo))
     }
 
-    pub(super) fn last_actor(&self, project: &ProjectName) -> Option<String> {
+    pub(in crate::projects) fn last_actor(&self, project: &ProjectName) -> Option<String> {
         self.agent
             .project_actors
             .lock()
@@ -217,7 +217,7 @@ impl Projects {
             .cloned()
     }
 
-    pub(super) fn forget_actor(&self, project: &ProjectName) {
+    pub(in crate::projects) fn forget_actor(&self, project: &ProjectName) {
         self.agent.project_actors.lock().unwrap_or_else(PoisonError::into_inner).remove(project);
     }
 }
