@@ -143,8 +143,10 @@ def test_power_cut_of_the_home(cluster: Cluster) -> None:
     expect("shipped targets", site["shipped"], ["/site"])
     eventually("the published port", lambda: http_get(n1.address, 8011), "plain")
     assert "n3" in str(other.error("compose", "up", "-d", "writable"))
-    for command in (["stop", "doomed"], ["down", "doomed"], ["down", "doomed"]):
-        expect(command[0], other.error("compose", *command)["code"], "may_still_run")
+    for command in ("stop", "down"):
+        expect(command, other.error("compose", command)["code"], "home_unreachable")
+    for command in ("stop", "rm", "rm"):
+        expect(command, other.error(command, f"{project.name}-doomed")["code"], "may_still_run")
     expect("scale", other.error("scale", f"{project.name}-scaled=0")["code"], "may_still_run")
     assert "may still run" in other.through("docker", "kill", "stuck", check=False).stderr
     docker = cluster.docker()

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -111,6 +112,60 @@ def test_an_unchanged_checkout_does_not_undo_another_source(cluster):
     assert desk.up() == ["app"]
 
 
+def test_only_a_change_undoes_a_rollback(cluster):
+    project = remote_project(cluster, "held")
+    app = service(restart="always", volumes=["./conf:/conf:ro"])
+    for word, services in (("good", {"app": app, "worker": service()}), ("bad", {"app": app})):
+        project.write({"conf/file": word})
+        project.define(services)
+        project.up("--remove-orphans")
+    project.compose("rollback", "--wait")
+    for command in ("stop", "start", "restart"):
+        project.compose(command)
+    assert project.sh("app", "cat /conf/file") == "good"
+    assert set(project.nodes()) == {"app", "worker"}
+    for word in ("better", "bad"):
+        project.write({"conf/file": word})
+        project.compose("restart")
+        assert project.sh("app", "cat /conf/file") == word
+
+
+def test_a_rollback_that_cannot_succeed_changes_nothing(cluster):
+    project = home_project(cluster, "refused")
+    project.cli("secret", "create", "shared", "-", stdin="value")
+    project.define({"app": service(secrets=["shared"])}, secrets={"shared": {"external": True}})
+    project.up()
+    project.define({"app": service(), "cache": service()})
+    project.up()
+    project.cli("secret", "rm", "shared")
+    assert project.error("compose", "rollback")["code"] == "no_such_secret"
+    assert (states(project), project.up()) == (["applied"] * 2, [])
+
+
+def test_an_undone_rollout_counts_as_a_rollback(cluster):
+    project = home_project(cluster, "undone")
+    for name in ("old", "good", "bad"):
+        release(project, name)
+        project.up()
+    project.cli("rollout", "undo", "undone-app")
+    assert project.error("compose", "up", "-d")["code"] == "newer_revision"
+    project.compose("rollback", "--wait")
+    assert version(project) == "old"
+
+
+def test_equal_commands_at_once_make_one_revision(cluster):
+    project = home_project(cluster, "twice")
+    health = {"test": ["CMD", "true"], "interval": "1s"}
+    for name in ("one", "two"):
+        keys = {"restart": "always", "environment": {"VERSION": name}}
+        app = service(depends_on={"db": {"condition": "service_healthy"}}, **keys)
+        project.define({"db": service(healthcheck=health, **keys), "app": app})
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda _: project.up(), range(3)))
+        assert version(project) == name
+    assert (states(project), job_names(cluster)) == (["applied"] * 2, ["twice-app", "twice-db"])
+
+
 def test_a_service_keeps_its_job_and_its_log(cluster):
     project = home_project(cluster, "steady")
 
@@ -151,7 +206,7 @@ def test_a_node_that_cannot_reach_the_home_changes_nothing(cluster):
         release(project, "three")
         project.up()
         release(stale, "stale")
-        for command in (["up", "-d"], ["rollback"]):
+        for command in (["up", "-d"], ["rollback"], ["down", "-v"], ["stop"]):
             assert stale.error("compose", *command)["code"] == "home_unreachable"
     eventually("the revisions", lambda: states(stale), ["applied"] * 3)
     assert version(project) == "three"

@@ -74,9 +74,9 @@ class Clients:
         return self._run(self.host.binary, ["--peer", self.host.address, *args], env)
 
     def deployer(self, *args: Arg) -> str:
-        """Run `starling ARGS` as a CI job does, with a new token for one namespace."""
+        """Run `starling ARGS` as a CI job does, with a new deployer's token."""
         home = Path(mkdtemp(dir=self._home))
-        token = self.starling("token", "create", "-q", "--role=deployer", "--namespace=default")
+        token = self.starling("token", "create", "-q", "--role=deployer")
         (home / "ca.pem").write_text(self.starling("token", "ca"))
         env = {"HOME": str(home), "STARLING_DATA": str(home), "STARLING_TOKEN": token.strip()}
         url = f"https://{self.host.address}:{HTTPS_PORT}"

@@ -53,7 +53,7 @@ pub(crate) enum ScriptedBench {
     /// Replicated volumes beside a directory, and backups beside restic
     #[command(disable_help_flag = true)]
     Storage(Script),
-    /// A Compose project's failover after its host is lost
+    /// A Compose project's commands beside Docker Compose, and its failover after a host is lost
     #[command(disable_help_flag = true)]
     Projects(Script),
     /// Offers, task throughput and fairness

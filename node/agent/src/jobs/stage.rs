@@ -229,7 +229,8 @@ pub(crate) async fn check_references(
     crate::network::check_conflicts(&manager.network, spec).await?;
     check_volumes(manager, spec).await?;
     check_project(manager, spec).await?;
-    crate::objects::references::check_references(&manager.agent, spec, commit).await
+    crate::objects::references::check_references(&manager.agent, spec, |name| commit.writes(name))
+        .await
 }
 
 pub(crate) async fn check_project(

@@ -81,6 +81,15 @@ impl Agent {
         self.project(project).await
     }
 
+    /// Gives the sequencer this node's changes of the project's jobs, unless it is known to be unreachable.
+    pub(crate) async fn report_project(&self, project: &ProjectName) -> Result<(), ServiceError> {
+        let key = project.clone();
+        match self.store.read(move |reader| Sequencer::of(reader, &key).is_lost).await? {
+            true => Ok(()),
+            false => self.call_sequencer(project, None, false).await,
+        }
+    }
+
     /// The record as this node has it.
     pub(crate) async fn project(
         &self,
@@ -121,10 +130,8 @@ impl Agent {
         Proposal { parent, record, chunks }: Proposal,
         (ack, moves_home): (Ack, bool),
     ) -> Result<(), ServiceError> {
-        let key = project.clone();
-        let seen = self.store.read(move |reader| Progress::of(reader, &key)).await?;
         let (principal, parent) = (principal.relayed(), Digest::of(&*parent));
-        let write = Write { principal, parent, seen, record, chunks, ack };
+        let write = Write { principal, parent, record, chunks, ack };
         self.call_sequencer(project, Some(write.into()), moves_home).await
     }
 
@@ -134,8 +141,10 @@ impl Agent {
         write: Option<Box<Write>>,
         moves_home: bool,
     ) -> Result<(), ServiceError> {
+        let key = project.clone();
+        let seen = self.store.read(move |reader| Progress::of(reader, &key)).await?;
         let (call, deadline) =
-            (Call { project: project.clone(), write }, Instant::now() + REACHED_WITHIN);
+            (Call { project: project.clone(), seen, write }, Instant::now() + REACHED_WITHIN);
         loop {
             let key = project.clone();
             let sequencer = self.store.read(move |reader| Sequencer::of(reader, &key)).await?;

@@ -10,7 +10,6 @@ use starling_core::Core;
 use crate::access::Principal;
 use crate::agent::Agent;
 use crate::error::{ErrorKind, ServiceError};
-use crate::store::Commit;
 
 pub(crate) fn permitted_name(
     principal: &Principal,
@@ -34,14 +33,14 @@ pub(crate) async fn check_networks(agent: &Agent, spec: &JobSpec) -> Result<(), 
     check_exist(agent, spec, names.collect()).await
 }
 
-/// Refuses a job that refers to a missing secret or config that `commit` does not add.
+/// Refuses a job that refers to a missing secret or config that is not about to be added.
 pub(crate) async fn check_references(
     agent: &Agent,
     spec: &JobSpec,
-    commit: &Commit,
+    is_added: impl Fn(&ObjectName) -> bool,
 ) -> Result<(), ServiceError> {
     let names: Vec<_> =
-        spec.objects().chain(network_objects(spec)).filter(|name| !commit.writes(name)).collect();
+        spec.objects().chain(network_objects(spec)).filter(|name| !is_added(name)).collect();
     // A suspended Marathon app may be defined before its secrets.
     let is_suspended = spec
         .groups

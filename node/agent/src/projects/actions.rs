@@ -281,13 +281,31 @@ impl Projects {
         &self,
         principal: &Principal,
         name: &str,
-        request: ActionRequest,
+        mut request: ActionRequest,
     ) -> Result<ActionReport, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
+        // With copies, the majority of the voters is enough, and a lost volume must not prevent `down`.
+        let record = match self.volumes.mirror(&project.volume()).await? {
+            Some(_) => self.agent.project(&project).await?,
+            None => self.agent.current_project(&project, false).await?,
+        };
+        let origin = request.origin.take();
+        request.shipped.retain(|service, files| {
+            origin.as_ref().is_none_or(|origin| !record.history.has_shipped(origin, service, files))
+        });
+        let shipped = request.shipped.clone();
         let ends_project = request.action == Action::Down
             && request.services.is_none()
             && !request.volumes_of.is_empty();
         let mut report = self.act(principal, project.clone(), request, Cancel::Rollouts).await?;
+        // An `up` on another node may follow at once.
+        let reported = self.agent.report_project(&project).await;
+        report.notices.extend(reported.err().map(|error| error.one_line()));
+        if let Some(origin) = origin {
+            let note =
+                |record: &mut ProjectRecord| record.history.remember_shipped(&origin, &shipped);
+            self.agent.change_project(principal, &project, note).await?;
+        }
         // `down -v` leaves no secret behind, and a later project of this name starts at revision 1.
         if ends_project {
             let forget = |record: &mut ProjectRecord| record.history = Default::default();

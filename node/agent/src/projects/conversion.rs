@@ -131,10 +131,6 @@ impl Conversion {
                 && member.job.iter().any(|job| job.view.state == JobState::Stopped)
         };
         this.plan.users.extend(members.iter().filter(is_left).map(Member::name));
-        // Once the data has moved, the old services cannot start again.
-        for service in this.request.services.values().filter(|_| this.stops_services()) {
-            super::replace::check_ports(projects, &members, &service.spec).await?;
-        }
         let mut bytes = 0_u64;
         for step in &moves {
             let size = this.transfer(projects).measure(step).await?;

@@ -164,7 +164,18 @@ impl Projects {
             Purpose::Up => current.after(request, &observed.services.keys().cloned().collect()),
             Purpose::Rollback(_, target) => target.restored(request, &current),
         };
-        record.history.check_release(request, &current, &next).map_err(ServiceError::conflict)?;
+        if let Err(refusal) = record.history.check_release(request, &current, &next) {
+            // Anyone may replace a failed revision, but not the release before it.
+            let good = record.history.revisions.iter().rfind(|revision| !revision.has_failed);
+            let Some(good) = good.filter(|good| good.number != record.history.number()) else {
+                return Err(ServiceError::conflict(refusal));
+            };
+            let earlier = contents::read(&self.agent, project, good).await?.definition;
+            record
+                .history
+                .check_release(request, &earlier, &next)
+                .map_err(|_| ServiceError::conflict(refusal))?;
+        }
         let draft = Draft { record, observed, current, next };
         draft.check_parent(project, request, &purpose.source(request))?;
         super::checkouts::check_origin(project, &draft.record, request.origin.as_ref())
@@ -236,8 +247,12 @@ impl Projects {
     ) -> Rollout {
         let Conversion { id, principal, request, plan, .. } = conversion;
         let steps = request.services.iter().map(|(name, service)| {
-            let before = observed.services.get(name).map(|job| job.generation);
-            (name.clone(), Step { replace: service.replace, until: service.until, before })
+            let job = observed.services.get(name);
+            let (before, replaces) = job.map(|job| (job.generation, job.fingerprint)).unzip();
+            (
+                name.clone(),
+                Step { replace: service.replace, until: service.until, before, replaces },
+            )
         });
         Rollout {
             id: *id,

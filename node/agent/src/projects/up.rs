@@ -2,10 +2,10 @@
 //!
 //! Invariant: a request that is refused has changed no service, secret or config.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gossip_core::object::Kind;
+use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::OWNER_LABELS;
 use starling_api::file::JOBS_MAX;
 use starling_api::file::project::{ProjectJob, Replace, ServiceRequest, UpEvent, UpRequest};
@@ -26,6 +26,7 @@ use crate::error::validation::{bad, check};
 use crate::host::dockerd::Start;
 use crate::images::manage;
 use crate::jobs::{grants, take};
+use crate::objects::references::check_references;
 
 impl Projects {
     /// What can be refused without a change is refused by this call. The rest is reported as it happens.
@@ -175,8 +176,15 @@ impl Projects {
             take(&mut service.spec, None);
             check(&service.spec)?;
         }
-        let deployed: Vec<_> =
-            self.members(principal, project, None).await?.iter().filter_map(Member::view).collect();
+        let members = self.members(principal, project, None).await?;
+        let deployed: Vec<_> = members.iter().filter_map(Member::view).collect();
+        let networks = request.prerequisites.networks.iter().map(|network| {
+            let name = network.name.rsplit('/').next().unwrap_or_default();
+            ObjectName::new(Kind::Network, &project.namespace, name)
+        });
+        let added = BTreeSet::from_iter(
+            request.prerequisites.values().map(|(name, _)| name).chain(networks),
+        );
         let volumes =
             Arc::new(self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items);
         let mut warnings = Vec::new();
@@ -195,6 +203,9 @@ impl Projects {
             if request.copies.is_none() {
                 crate::jobs::stage::check_project(&self.jobs, spec).await?;
             }
+            // Later, other services may have stopped, and their data may have moved.
+            check_references(&self.agent, spec, |name| added.contains(name)).await?;
+            super::replace::check_ports(self, &members, spec).await?;
             warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
             warnings.extend(
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)

@@ -6,6 +6,7 @@ use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use runtime::image::Digest;
+use starling_api::file::revision::Source;
 use starling_api::file::storage;
 use starling_api::frameworks::docker::Record;
 use starling_api::frameworks::document::{Collection, Document};
@@ -99,13 +100,19 @@ pub(super) fn add_projects(
                 [Item::volume(namespace, &storage::volume_name(name))],
             );
         }
-        if !projects.contains(&(namespace, name)) {
+        let (user, needs) = (user(format!("project {name}")), &record.profiles);
+        let (has_jobs, current) = (projects.contains(&(namespace, name)), record.history.current());
+        // No checkout can supply the images of a rollback again.
+        if has_jobs
+            || current.is_some_and(|own| matches!(own.author.source, Source::Rollback { .. }))
+        {
+            usage.add(&user, record.history.images.keys().copied().map(Item::Image));
+        }
+        if !has_jobs {
             continue;
         }
-        let (user, needs) = (user(format!("project {name}")), &record.profiles);
         usage.add(&user, needs.volumes.iter().map(|volume| Item::volume(namespace, volume)));
         usage.add(&user, needs.images.iter().cloned().map(Item::ImageName));
-        usage.add(&user, record.history.images.keys().copied().map(Item::Image));
         for (kind, names) in [(Kind::Secret, &needs.secrets), (Kind::Config, &needs.configs)] {
             let objects = names.iter().map(|name| ObjectName::new(kind, namespace, name));
             usage.add(&user, objects.map(Item::Object));

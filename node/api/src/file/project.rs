@@ -442,6 +442,9 @@ pub struct ActionRequest {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, Vec<Map<String, Value>>>")]
     pub shipped: BTreeMap<String, Vec<ProvidedMount>>,
+    /// Where those come from. Files that it has shipped before replace no later ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
 }
 
 impl ActionRequest {
@@ -466,6 +469,7 @@ impl ActionRequest {
             volumes_of: BTreeSet::new(),
             volumes: BTreeSet::new(),
             shipped: BTreeMap::new(),
+            origin: None,
         }
     }
 }

@@ -93,8 +93,8 @@ pub(super) async fn rollback(
     let exit =
         follow(&format!("{}/rollback", deployment.route), &request, Report::Jobs, client, out)
             .await?;
-    let view = &deployment.view;
-    if !(view.volumes.is_empty() && view.paths.is_empty() && view.layout.is_empty()) {
+    let mut groups = deployment.view.jobs.iter().flat_map(|job| &job.spec.groups);
+    if groups.any(|group| group.volumes().next().is_some() || group.binds().next().is_some()) {
         out.note("note: volumes and mounted directories keep their present data");
     }
     verdict(deployment, client, out).await.map(|()| exit)

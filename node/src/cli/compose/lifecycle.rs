@@ -97,15 +97,27 @@ pub(super) async fn run(
     } else {
         EditArgs::default()
     };
+    // `stop` also stops the services that a rollback or another checkout has added.
+    let start = |action, named: &[String]| {
+        let mut request = request(action, named)?;
+        let others = deployment
+            .view
+            .jobs
+            .iter()
+            .map(|job| &job.service)
+            .filter(|name| named.is_empty() && !deployment.is_defined(name));
+        request.services.get_or_insert_default().extend(others.cloned());
+        Ok::<_, Complaint>(request)
+    };
     let (mut request, done) = match command {
-        LifecycleCommand::Start { services } => (request(Action::Start, &services)?, "started"),
+        LifecycleCommand::Start { services } => (start(Action::Start, &services)?, "started"),
         LifecycleCommand::Stop(StopArgs { timeout, services }) => {
             let mut request = request(Action::Stop, &services)?;
             request.services.take_if(|_| services.is_empty());
             (ActionRequest { timeout_s: timeout, ..request }, "stopped")
         }
         LifecycleCommand::Restart { stop: StopArgs { timeout, services }, .. } => (
-            ActionRequest { timeout_s: timeout, ..request(Action::Restart, &services)? },
+            ActionRequest { timeout_s: timeout, ..start(Action::Restart, &services)? },
             "restarted",
         ),
         LifecycleCommand::Kill { signal, services } => {
@@ -188,6 +200,7 @@ async fn add_files(
             .collect();
         request.shipped.insert(job.service, shipped);
     }
+    request.origin.clone_from(&deployment.origin);
     Ok(())
 }
 

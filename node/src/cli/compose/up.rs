@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_core::container::Pull;
+use gossip_core::object::ObjectName;
 use gossip_core::spec::COUNT_MAX;
 use starling_agent::host::dockerd::{Dockerd, Start};
 use starling_api::deploy::ApplyRequest;
-use starling_api::file::compose::{LocalMount, LocalUse, Stack, unseed_steps};
+use starling_api::file::compose::{LocalMount, LocalUse, Stack, StackJob, unseed_steps};
 use starling_api::file::project::{
     Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpRequest,
 };
@@ -211,6 +212,17 @@ pub(super) fn select(stack: &mut Stack, services: &[String], with_dependencies: 
     stack.jobs.retain(|it| services.is_empty() || kept.contains(&it.service));
     stack.jobs.iter_mut().for_each(|it| {
         it.dependencies.retain(|name, _| services.is_empty() || kept.contains(name))
+    });
+    let mut used = BTreeSet::new();
+    for StackJob { spec, .. } in &stack.jobs {
+        let networking = spec.groups.iter().filter_map(|group| group.networking());
+        used.extend(
+            spec.objects().chain(networking.flat_map(|own| own.objects_in(&spec.namespace))),
+        );
+    }
+    stack.objects.retain(|object| {
+        let (namespace, name) = object.name.split_once('/').unwrap_or_default();
+        services.is_empty() || used.contains(&ObjectName::new(object.kind, namespace, name))
     });
 }
 

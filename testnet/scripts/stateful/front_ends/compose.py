@@ -173,13 +173,11 @@ class StarlingCompose(Project):
             volume.mirrored = self.copies > 1
 
     def record_removal(self) -> None:
-        """`down` only stops a service that has anonymous volumes outside the project's volume."""
-        self.dumps.unused = True
+        """After `down`, anonymous volumes stay in use unless they are in the project's volume."""
         if "anonymous" not in self.features:
             super().record_removal()
-        elif self.copies > 1:
-            for volume in self.mounts:
-                volume.unused = True
+        for volume in self.volumes:
+            volume.unused |= volume.path != ANONYMOUS or self.copies > 1
 
     def upload_again(self) -> None:
         super().upload_again()

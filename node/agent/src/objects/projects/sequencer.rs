@@ -87,10 +87,12 @@ pub(super) enum Fallback {
 }
 
 /// How much a node knows of a project: its record, and its jobs with whether they are stopped.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Progress {
     stamp: Stamp,
     jobs: Vec<(JobId, Option<Generation>, bool)>,
+    /// The jobs of the caller's progress that have been removed.
+    removed: Vec<JobId>,
 }
 
 impl Progress {
@@ -105,7 +107,13 @@ impl Progress {
                 && state.job(&gossip_core::state::State::successor(job)).is_none()
         });
         let jobs = own.map(|(job, intent)| (*job, intent.generation(), intent.stopped)).collect();
-        Self { stamp: project.record(reader).order.stamp, jobs }
+        Self { stamp: project.record(reader).order.stamp, jobs, removed: Vec::new() }
+    }
+
+    fn after(reader: Reader<'_>, project: &ProjectName, seen: &Self) -> Self {
+        let is_removed = |job: &JobId| reader.core.state().job(job).is_some_and(|own| own.removed);
+        let removed = seen.jobs.iter().map(|(job, ..)| *job).filter(is_removed).collect();
+        Self { removed, ..Self::of(reader, project) }
     }
 
     /// Waits until this node knows as much. Returns whether it does.
@@ -117,7 +125,10 @@ impl Progress {
                     own.removed || (own.generation() >= *generation && (own.stopped || !is_stopped))
                 })
             };
-            project.record(reader).order.stamp >= self.stamp && self.jobs.iter().all(has)
+            let is_gone = |job: &JobId| reader.core.state().job(job).is_none_or(|own| own.removed);
+            project.record(reader).order.stamp >= self.stamp
+                && self.jobs.iter().all(has)
+                && self.removed.iter().all(is_gone)
         };
         until(agent, is_known).await
     }
@@ -141,6 +152,8 @@ pub(super) async fn until(
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Call {
     pub(super) project: ProjectName,
+    /// The sequencer answers once it knows as much, so that its next caller learns it too.
+    pub(super) seen: Progress,
     pub(super) write: Option<Box<Write>>,
 }
 
@@ -148,8 +161,6 @@ pub(super) struct Call {
 pub(super) struct Write {
     pub(super) principal: Principal,
     pub(super) parent: Digest,
-    /// The record describes these jobs, so the sequencer must not have older ones.
-    pub(super) seen: Progress,
     pub(super) record: ProjectRecord,
     pub(super) chunks: Vec<Base64>,
     pub(super) ack: Ack,
@@ -172,7 +183,7 @@ async fn called(
 
 pub(super) async fn serve(
     agent: &Agent,
-    Call { project, write }: &Call,
+    Call { project, seen, write }: &Call,
     fallback: Option<Fallback>,
 ) -> Result<Reply, ServiceError> {
     let (key, me) = (project.clone(), agent.facts.node);
@@ -183,14 +194,11 @@ pub(super) async fn serve(
         Some(Fallback::NewHome) => Some((Authority::Home(me), 0)),
         Some(Fallback::Unordered) => None,
     };
-    if !confirm(agent, project, authority).await? {
+    if !confirm(agent, project, authority).await? || !seen.clone().arrives(agent, project).await? {
         return Ok(Reply::Elsewhere);
     }
     let mut is_stale = false;
     if let Some(write) = write {
-        if !write.seen.clone().arrives(agent, project).await? {
-            return Ok(Reply::Elsewhere);
-        }
         match store(agent, project, write, authority).await {
             Err(error) if error.code() == "changed_before" => is_stale = true,
             Err(error) => return Err(error),
@@ -206,8 +214,8 @@ pub(super) async fn serve(
             }
         }
     }
-    let key = project.clone();
-    let progress = agent.store.read(move |reader| Progress::of(reader, &key)).await?;
+    let (key, seen) = (project.clone(), seen.clone());
+    let progress = agent.store.read(move |reader| Progress::after(reader, &key, &seen)).await?;
     Ok(Reply::Current { progress, is_stale })
 }
 
@@ -278,7 +286,7 @@ async fn confirm(
             Verdict::Confirmed => return Ok(true),
             Verdict::Replaced => return Ok(false),
             Verdict::Behind(stamp) => {
-                if !(Progress { stamp, jobs: Vec::new() }).arrives(agent, project).await? {
+                if !(Progress { stamp, ..Progress::default() }).arrives(agent, project).await? {
                     return Ok(false);
                 }
             }

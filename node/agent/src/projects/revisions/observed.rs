@@ -6,15 +6,16 @@ use std::sync::{Arc, PoisonError};
 
 use gossip_core::id::NodeId;
 use gossip_core::object::{Kind, ObjectName};
-use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
+use gossip_core::spec::{CONTAINER_LABEL, JobSpec, PROJECT_LABEL};
 use starling_api::file::project::{Home, NUMBER_LABEL, ProjectJob, ProjectRecord};
-use starling_api::file::revision::{Author, Definition, Digest, Source, fingerprint};
+use starling_api::file::revision::{Author, Definition, Digest, History, Source, fingerprint};
+use starling_api::network::{CreateNetwork, NetworkView};
 use starling_core::effect::Ack;
 
 use crate::error::{Gone, ServiceError};
 use crate::host::clock::wall_now;
 use crate::objects::StoredValue;
-use crate::objects::projects::Proposal;
+use crate::objects::projects::{Proposal, contents};
 use crate::projects::Projects;
 use crate::projects::inventory::{Member, ProjectName};
 use crate::store::{Reader, Retries};
@@ -160,6 +161,15 @@ impl Projects {
         Ok(())
     }
 
+    /// The definition before the current one, if files have made both.
+    async fn release_before(&self, project: &ProjectName, history: &History) -> Option<Definition> {
+        let both @ [before, _] = history.revisions.last_chunk()?;
+        if both.iter().any(|revision| revision.author.source == Source::Commands) {
+            return None;
+        }
+        Some(contents::read(&self.agent, project, before).await.ok()?.definition)
+    }
+
     /// The definition with what has changed since it was last compared, the source of that, and whether it
     /// undoes an update.
     async fn adopt(
@@ -167,11 +177,12 @@ impl Projects {
         project: &ProjectName,
         (record, current): (&ProjectRecord, &Definition),
         observed: &Observed,
-    ) -> Result<(Definition, Source, bool), Gone> {
+    ) -> Result<(Definition, Source, bool), ServiceError> {
         let is_first = record.history.current().is_none();
         let is_new = |key: &String, digest| record.history.observed.get(key) != Some(&digest);
         let copies = record.storage.copies.unwrap_or(1);
         let (mut next, mut is_undo) = (Definition { copies, ..current.clone() }, false);
+        let earlier = self.release_before(project, &record.history).await;
         let mut source = if is_first { Source::Existing } else { Source::Commands };
         for (name, job) in
             observed.services.iter().filter(|(name, job)| is_new(name, job.fingerprint))
@@ -181,12 +192,30 @@ impl Projects {
                 .get(name)
                 .is_none_or(|own| fingerprint(&own.spec, next.home.node) != job.fingerprint)
             {
-                next.adopt(name, &job.spec);
-                is_undo |= job.spec.update.went_back.is_some();
+                let restored = earlier.as_ref().and_then(|earlier| {
+                    let own = earlier.services.get(name).filter(|own| !own.is_container());
+                    own.filter(|own| fingerprint(&own.spec, earlier.home.node) == job.fingerprint)
+                });
+                is_undo |= restored.is_some() || job.spec.update.went_back.is_some();
+                match restored {
+                    Some(own) => _ = next.services.insert(name.clone(), own.clone()),
+                    None => next.adopt(name, &job.spec),
+                }
                 if job.spec.document_id().is_some() {
                     source = Source::DockerCompose;
                 }
             }
+        }
+        if is_first {
+            let mut all = self.network.list_networks(&self.agent.own_principal()).await?.items;
+            all.retain(|own| {
+                own.namespace == project.namespace
+                    && own.labels.get(PROJECT_LABEL) == Some(&project.name)
+            });
+            let wanted = |NetworkView { name, namespace, internal, labels, subnets, .. }| {
+                CreateNetwork { name: format!("{namespace}/{name}"), internal, labels, subnets }
+            };
+            next.prerequisites.networks = all.into_iter().map(wanted).collect();
         }
         let own = BTreeSet::from_iter(current.values().map(|(name, _)| name));
         for (name, (kind, version)) in &observed.values {

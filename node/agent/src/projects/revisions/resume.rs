@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use starling_api::file::project::{ProjectRecord, UpEvent, UpRequest};
-use starling_api::file::revision::{Digest, Rollout, fingerprint};
+use starling_api::file::revision::{Digest, Rollout, Step, fingerprint};
 use starling_core::effect::Ack;
 use tokio::time::{Instant, sleep};
 
@@ -174,6 +174,25 @@ impl Projects {
         Ok(false)
     }
 
+    /// The services that a job command or an agent of the previous release has changed since the commit.
+    async fn superseded(
+        &self,
+        project: &ProjectName,
+        rollout: &Rollout,
+    ) -> Result<BTreeSet<String>, ServiceError> {
+        let (record, observed) = self.observe(project).await?;
+        let Some(current) = self.definition(project, &record).await? else {
+            return Ok(BTreeSet::new());
+        };
+        let is_other = |(name, step): &(&String, &Step)| {
+            let wanted =
+                current.services.get(*name).map(|own| fingerprint(&own.spec, current.home.node));
+            let running = observed.services.get(*name).map(|job| job.fingerprint);
+            running.is_some() && running != step.replaces && running != wanted
+        };
+        Ok(rollout.steps.iter().filter(is_other).map(|(name, _)| name.clone()).collect())
+    }
+
     /// Goes on with a rollout, unless another command has taken over.
     async fn resume(&self, project: &ProjectName, id: u32) -> Result<(), ServiceError> {
         let (me, own) = (self.agent.facts.node, self.agent.own_principal());
@@ -194,8 +213,12 @@ impl Projects {
             return Err(error);
         }
         let is_foreign = rollout.cluster != self.agent.facts.cluster;
+        let superseded = self.superseded(project, &rollout).await?;
         let take_over = |record: &mut ProjectRecord| {
-            record.history.rollouts.retain(|each| each.id != id || !is_foreign);
+            let is_cancelled =
+                !rollout.conversion.users.is_empty() && record.storage.conversion != Some(id);
+            record.history.rollouts.retain(|each| each.id != id || !(is_foreign || is_cancelled));
+            record.history.cancel(|service| superseded.contains(service));
             let rollouts = record.history.rollouts.iter_mut();
             rollouts
                 .filter(|each| each.id == id && each.node != me)

@@ -57,8 +57,9 @@ impl Projects {
                 "run `up` on its new home".to_owned(),
             )
         })?;
-        let (target, deployed) =
+        let (mut target, deployed) =
             (earlier.at_home(&home, &view.paths), self.deployed(principal, &project).await?);
+        target.disown_external(&current);
         let has_job = |name: &str| deployed.get(name).is_some_and(|job| !job.is_removed);
         let is_included = |name: &str| {
             target.services.get(name).is_some_and(|own| !own.has_profiles() || has_job(name))

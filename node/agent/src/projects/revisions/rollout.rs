@@ -28,6 +28,7 @@ use crate::projects::conversion::Conversion;
 use crate::projects::inventory::Member;
 use crate::projects::replace::{Replacement, port_taken};
 use crate::projects::{Projects, progress};
+use crate::store::Retries;
 use crate::store::admission::Port;
 
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -234,6 +235,7 @@ impl Applier<'_> {
     async fn run(&self, services: BTreeMap<String, ServiceRequest>) -> UpEvent {
         let one = async |(name, request): (String, ServiceRequest)| {
             let error = Box::pin(self.service(&name, request)).await.err()?;
+            let error = self.check_wanted(&name).await.err().unwrap_or(error);
             let is_first = !self.failed.is_cancelled();
             self.failed.cancel();
             is_first.then(|| UpEvent::Failed { service: name, error: error.complaint() })
@@ -264,18 +266,28 @@ impl Applier<'_> {
         }
         let (job_name, ingress) = (spec.name.clone(), ingress_of(&spec));
         let is_scaled_to_zero = !spec.global && spec.groups.iter().all(|group| group.count == 0);
-        // A later revision cancels the step before it changes the job, so these are not its members.
-        let members = self.members(name).await?;
-        self.check_wanted(name).await?;
-        let replacement = Replacement {
-            projects: self.projects,
-            operator: &self.operator,
-            ack: self.run.ack,
-            members,
-        };
-        let (report, jobs) = match self.run.applied.contains(name) {
-            true => replacement.keep(&spec),
-            false => replacement.apply(spec, replace).await?,
+        let mut retries = Retries::default();
+        let (report, jobs) = loop {
+            // A later revision cancels the step before it changes the job, so these are not its members.
+            let members = self.members(name).await?;
+            self.check_wanted(name).await?;
+            let Self { projects, operator, run, .. } = self;
+            let replacement = Replacement { projects, operator, ack: run.ack, members };
+            if run.applied.contains(name) {
+                break replacement.keep(&spec);
+            }
+            // A repeated command applies the same revision at the same time.
+            let result = replacement.apply(spec.clone(), replace).await.map_err(|error| {
+                let is_race = ["name_taken", "stopped_before"].contains(&error.code());
+                if is_race {
+                    changed_before(&run.conversion.project).because(error.one_line())
+                } else {
+                    error
+                }
+            });
+            if !retries.again(&result).await {
+                break result?;
+            }
         };
         for old in self.members(name).await?.iter().filter(|old| {
             !old.is_live() && old.job.as_ref().is_none_or(|job| !jobs.contains(&job.view.id))

@@ -80,7 +80,7 @@ impl Definition {
     pub fn changes_since(&self, old: &Self) -> Vec<String> {
         let mut lines = Vec::from_iter(moved(&old.home, &self.home));
         lines.extend(
-            (old.copies != self.copies)
+            (old.copies != self.copies && !old.services.is_empty())
                 .then(|| format!("copies {} -> {}", old.copies, self.copies)),
         );
         for name in BTreeSet::from_iter(old.services.keys().chain(self.services.keys())) {

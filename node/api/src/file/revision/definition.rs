@@ -105,6 +105,21 @@ pub struct Definition {
     pub removed: BTreeSet<String>,
 }
 
+fn object_name(kind: Kind, CreateObject { name, .. }: &CreateObject) -> ObjectName {
+    let (namespace, name) = name.split_once('/').unwrap_or(("", name));
+    ObjectName::new(kind, namespace, name)
+}
+
+impl Prerequisites {
+    /// Its secrets and configs, each with its value.
+    pub fn values(&self) -> impl Iterator<Item = (ObjectName, &Base64)> {
+        let all = [(Kind::Secret, &self.secrets), (Kind::Config, &self.configs)];
+        all.into_iter().flat_map(|(kind, objects)| {
+            objects.iter().map(move |object| (object_name(kind, object), &object.data))
+        })
+    }
+}
+
 /// Adds the old items whose names the new ones lack.
 fn carry_over<T: Clone>(new: &mut Vec<T>, old: &[T], name: fn(&T) -> &String) {
     let known = BTreeSet::from_iter(new.iter().map(name).cloned());
@@ -230,16 +245,16 @@ impl Definition {
 
     /// The project's own secrets and configs, each with its value.
     pub fn values(&self) -> impl Iterator<Item = (ObjectName, &Base64)> {
-        let all = [
-            (Kind::Secret, &self.prerequisites.secrets),
-            (Kind::Config, &self.prerequisites.configs),
-        ];
-        all.into_iter().flat_map(|(kind, objects)| {
-            objects.iter().map(move |CreateObject { name, data }| {
-                let (namespace, name) = name.split_once('/').unwrap_or(("", name));
-                (ObjectName::new(kind, namespace, name), data)
-            })
-        })
+        self.prerequisites.values()
+    }
+
+    /// Drops the values that the `current` definition uses as external ones. Others may use them too.
+    pub fn disown_external(&mut self, current: &Self) {
+        let mut used =
+            BTreeSet::from_iter(current.services.values().flat_map(|own| own.spec.objects()));
+        current.values().for_each(|(name, _)| _ = used.remove(&name));
+        self.prerequisites.secrets.retain(|own| !used.contains(&object_name(Kind::Secret, own)));
+        self.prerequisites.configs.retain(|own| !used.contains(&object_name(Kind::Config, own)));
     }
 
     pub fn set_value(&mut self, kind: Kind, name: &ObjectName, value: &[u8]) {

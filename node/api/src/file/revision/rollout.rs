@@ -21,6 +21,8 @@ pub struct Step {
     pub until: Condition,
     /// Identifies the service's job and its generation before the request.
     pub before: Option<Digest>,
+    /// The fingerprint of that job.
+    pub replaces: Option<Digest>,
 }
 
 /// What a conversion has found out before it stops anything.

@@ -17,7 +17,7 @@ fn app(version: &str) -> String {
 }
 
 fn request(file: &str, directory: &str) -> UpRequest {
-    let variables = [("KEY".to_owned(), "hunter2".to_owned())].into();
+    let variables = [("KEY".to_owned(), format!("hunter2{}", directory.len()))].into();
     let project = Project::of_text(file, Some("shop".to_owned()), variables).expect("a project");
     let stack = project.translate(&Site::new("default", &home(), |_| Ok(()))).expect("a stack");
     let values = stack.prerequisites(&|_, _| Ok(Vec::new())).expect("its values");
@@ -139,4 +139,30 @@ fn changes_and_the_deployed_file_name_keys_and_hide_secrets() {
     assert!(!config.contains("hunter2"), "{config}");
     let again = deployed.current().after(&request(&config, "/a"), &BTreeSet::new());
     assert_eq!(again.version(), deployed.current().version(), "{config}");
+}
+
+const WITH_KEY: &str =
+    "{services: {app: {image: box, secrets: [key]}}, secrets: {key: {environment: KEY}}}";
+
+#[test]
+fn a_request_for_no_service_does_not_revert_a_secret() {
+    let mut deployed = Deployed::default();
+    deployed.up(WITH_KEY, "/a").expect("the first");
+    deployed.up(WITH_KEY, "/other").expect("another value");
+    let run = |directory| UpRequest { services: BTreeMap::new(), ..request(WITH_KEY, directory) };
+    assert!(deployed.send(&run("/a")).is_err());
+    assert_eq!(deployed.send(&run("/other")).ok(), Some(Vec::new()));
+}
+
+#[test]
+fn a_rollback_leaves_a_secret_alone_that_has_become_external() {
+    let mut deployed = Deployed::default();
+    deployed.up(WITH_KEY, "/a").expect("the first");
+    let mut earlier = deployed.current();
+    earlier.disown_external(&deployed.current());
+    assert_eq!(earlier.values().count(), 1);
+    let external = WITH_KEY.replace("environment: KEY", "external: true, name: shop_key");
+    deployed.up(&external, "/a").expect("a changed checkout");
+    earlier.disown_external(&deployed.current());
+    assert_eq!(earlier.values().count(), 0);
 }
