@@ -74,7 +74,8 @@ def test_a_rollback_restores_settings_and_secrets_and_keeps_data(cluster):
     assert project.error("compose", "rollback")["code"] == "no_such_revision"
     assert states(project) == ["applied", "rolled-back", "rolled-back", "rolled-back", "applied"]
     deployed = project.compose("config", "--deployed", "--format=json").stdout
-    assert json.loads(deployed)["services"]["app"]["environment"] == {"VERSION": "one"}
+    app = json.loads(deployed)["services"]["app"]
+    assert (app["environment"], list(app["networks"])) == ({"VERSION": "one"}, ["default"])
     assert "key-one" not in deployed
 
     assert project.error("compose", "up", "-d")["code"] == "newer_revision"
@@ -133,12 +134,17 @@ def test_only_a_change_undoes_a_rollback(cluster):
 def test_a_rollback_that_cannot_succeed_changes_nothing(cluster):
     project = home_project(cluster, "refused")
     project.cli("secret", "create", "shared", "-", stdin="value")
-    project.define({"app": service(secrets=["shared"])}, secrets={"shared": {"external": True}})
+    app = service(secrets=["shared"], ports=["8383:80"])
+    project.define({"app": app}, secrets={"shared": {"external": True}})
     project.up()
     project.define({"app": service(), "cache": service()})
     project.up()
+    other = home_project(cluster, "other", cluster.hosts[1])
+    other.define({"app": service(ports=["8383:80"])})
+    other.up()
+    assert project.error("compose", "rollback")["code"] == "port_taken"
     project.cli("secret", "rm", "shared")
-    assert project.error("compose", "rollback")["code"] == "no_such_secret"
+    assert project.error("compose", "rollback")["code"] == "no_such_object"
     assert (states(project), project.up()) == (["applied"] * 2, [])
 
 

@@ -5,6 +5,7 @@ use gossip_core::slot::Generation;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
 use starling_api::actions::rollback_to;
+use starling_api::deploy::are_alike;
 use starling_api::file::difference::between;
 use starling_api::types::{Accepted, Complaint, JobVersion};
 use starling_core::Core;
@@ -34,11 +35,8 @@ fn versions<'a>(core: &'a Core, job: &JobId) -> Vec<Version<'a>> {
         let mut own: Vec<_> = stored.rev().collect();
         own.dedup_by_key(|(version, _)| version.counter);
         // A start alone makes no version.
-        let repeated = all.pop_if(|last| {
-            own.last().is_some_and(|(_, first)| {
-                between(&last.spec.as_asked(), &first.as_asked()).is_empty()
-            })
-        });
+        let repeated = all
+            .pop_if(|last| own.last().is_some_and(|(_, first)| are_alike(last.spec, first, false)));
         let next = repeated.map(|last| last.number).or(all.last().map(|last| last.number + 1));
         let first = own.last().map_or(0, |(version, _)| version.counter);
         all.extend(own.into_iter().rev().map(|(generation, spec)| Version {
@@ -56,7 +54,7 @@ fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
     let mut previous = None;
     let describe = |Version { number, run: own, generation, spec }| {
         let run = spec.groups.first().and_then(|group| group.tasks.first()).map(|task| &task.run);
-        let asked = spec.as_asked();
+        let asked = JobSpec { resumes: None, ..spec.as_asked() };
         let changes = previous.as_ref().map(|previous| between(previous, &asked));
         previous = Some(asked);
         let fields: Vec<_> = changes.into_iter().flatten().map(|change| change.field).collect();

@@ -205,7 +205,7 @@ impl Projects {
             }
             // Later, other services may have stopped, and their data may have moved.
             check_references(&self.agent, spec, |name| added.contains(name)).await?;
-            super::replace::check_ports(self, &members, spec).await?;
+            super::replace::check_entrances(self, &members, spec).await?;
             warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
             warnings.extend(
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)

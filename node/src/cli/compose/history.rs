@@ -63,7 +63,8 @@ pub(super) async fn history(
             changes.next().unwrap_or_default(),
         ]);
         for change in changes {
-            let mut row: [String; 6] = Default::default();
+            // An empty cell would show a dash.
+            let mut row = [" "; 6].map(str::to_owned);
             row[5] = change;
             table.row(row);
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::canonical::{self, IN_HOME, LOCAL};
 use super::{Project, RESOURCES, entries};
@@ -14,6 +14,12 @@ fn relative(directory: &Path, path: &Path) -> Option<String> {
     let (up, rest) = bases.find_map(|(up, base)| Some((up, path.strip_prefix(base).ok()?)))?;
     let start = if up == 0 { PathBuf::from(".") } else { std::iter::repeat_n("..", up).collect() };
     Some(start.join(rest).to_str()?.trim_end_matches('/').to_owned())
+}
+
+/// The API reads a null as an absent key.
+fn drop_nulls(keys: &mut Map<String, Value>) {
+    keys.retain(|_, value| !value.is_null());
+    keys.values_mut().filter_map(Value::as_object_mut).for_each(drop_nulls);
 }
 
 impl Project {
@@ -29,7 +35,12 @@ impl Project {
                 let mut keys = item.as_object().cloned().unwrap_or_default();
                 let extension = self.document.value[kind][name].get("x-starling");
                 keys.extend(extension.map(|own| ("x-starling".to_owned(), own.clone())));
-                keys.retain(|_, value| !value.is_null());
+                let networks = keys.get_mut("networks").and_then(Value::as_object_mut);
+                for (_, options) in networks.into_iter().flatten().filter(|(_, own)| own.is_null())
+                {
+                    *options = Map::new().into();
+                }
+                drop_nulls(&mut keys);
                 (name.clone(), keys)
             };
             entries(&model[kind]).map(keys).collect()

@@ -181,7 +181,7 @@ impl History {
         let message = format!("this checkout is unchanged, and would undo revision {number}");
         Err(Complaint::new("newer_revision", message)
             .because(format!("that came from {}{by}, at {}", author.source, timestamp(author.time)))
-            .because(format!("it would change {}", changes.join("; ")))
-            .hint("update the checkout (`starling compose config --deployed` prints what runs), or deploy it as it is with `up --force`"))
+            .because(format!("this checkout differs from it: {}", changes.join("; ")))
+            .hint(format!("update the checkout (`starling compose config --deployed` prints what runs), or deploy it as it is with `up --force`; `rollback {number}` starts that revision again")))
     }
 }
