@@ -102,7 +102,9 @@ def commands_from_anywhere(world: World, choose: Choices) -> bool:
     running = world.available(State.RUNNING)
     project = choose([each for each in running if isinstance(each, StarlingCompose)])
     clients = world.clients[choose(world.cluster.powered)]
-    client = choose([clients.starling, clients.operator, clients.deployer])
+    # After a local `up`, only that node could convert a remote operator's paths back.
+    local = clients.operator if "seeded" in project.features else clients.starling
+    client = choose([local, clients.operator, clients.deployer])
     directory = project.directory
     if choose([False, True]):
         directory = shutil.copytree(directory, _same_name(world, project))
