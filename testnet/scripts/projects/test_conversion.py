@@ -1,37 +1,14 @@
 """Converting a running project to a replicated volume and back."""
 
 import os
-import subprocess
 
 from ..common import run, wait_until
 from ..compose.steps import home_project, remote_project, service
+from .ballast import FILL, FINGERPRINT, cut_power_during_copy
 from .steps import TIMEOUT, append, contents, project_volume, running, wait_for_verdict
 
 # The image declares /data.
 FILES = ["/named/rows", "/data/rows", "/relative/rows", "/state.txt"]
-# Copying the ballast takes long enough to be interrupted.
-FILL = """
-cd /relative; head -c 48000000 /dev/urandom >ballast
-chown app:staff ballast; chmod 640 ballast; ln -s ballast link
-"""
-FINGERPRINT = "cd /relative; stat -c '%N %u %g %a' *; md5sum ballast"
-
-
-def cut_power_during_copy(cluster, project, flag):
-    home = cluster.first
-
-    def copies():
-        return {path for path, _, files in os.walk(home.path(home.disk)) if "ballast" in files}
-
-    run("sync", "--file-system", home.path(home.disk))
-    before = copies()
-    with subprocess.Popen(project.argv("compose", "up", "-d", flag)) as up:
-        try:
-            wait_until("the copy to begin", lambda: copies() - before, TIMEOUT, interval=0.005)
-        finally:
-            home.power_off()
-    assert up.returncode != 0
-    cluster.recover()
 
 
 def test_there_and_back_through_power_cuts(cluster):
@@ -55,6 +32,7 @@ def test_there_and_back_through_power_cuts(cluster):
 
     # The agent resumes this conversion without a command.
     cut_power_during_copy(cluster, project, "--copies=2")
+    cluster.recover()
     wait_for_verdict(home, project, survives=True)
     wait_until("db", lambda: any(running(host, project) for host in cluster.hosts), TIMEOUT)
     expect_data("plain")
@@ -66,6 +44,7 @@ def test_there_and_back_through_power_cuts(cluster):
 
     # The user repeats this one.
     cut_power_during_copy(cluster, project, "--copies=1")
+    cluster.recover()
     project.up("--copies=1")
     expect_data("plain replicated")
     append(project, "db", FILES, "back")

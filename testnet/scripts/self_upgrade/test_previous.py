@@ -1,5 +1,6 @@
 """Upgrades from the previous release, which `--from COMMIT` builds."""
 
+import json
 from dataclasses import replace
 from functools import partial
 from itertools import permutations
@@ -8,6 +9,9 @@ import pytest
 
 from ..common import apt_install, run, scratch_dir, wait_until
 from ..common.hosts import GATEWAY, wait_for_members
+from ..compose.steps import cut_power, new_project, service
+from ..projects.ballast import FINGERPRINT, cut_power_during_copy
+from ..projects.steps import wait_for_verdict
 from ..release.binary import Binary
 from ..replication import chaos
 from ..replication.databases import Postgres, Sqlite, clients
@@ -29,6 +33,7 @@ from .steps import (
     expect_build,
     expect_no_old_daemons,
     expect_working,
+    install,
     pids,
     progress,
     runs,
@@ -52,12 +57,13 @@ def first_program(pytestconfig):
 
 @pytest.fixture
 def cluster_setup(cluster_setup):
-    def install():
+    def install_packages():
         apt_install("busybox-static", "curl")
         chaos.SETUP.install()
         store_image()
 
-    return replace(cluster_setup, flags=[*cluster_setup.flags, *LISTENERS], install=install)
+    flags = [*cluster_setup.flags, *LISTENERS]
+    return replace(cluster_setup, flags=flags, install=install_packages)
 
 
 def test_upgrade_undo_and_finalize_under_load(cluster, releases, first_program):
@@ -141,6 +147,51 @@ def test_mixed_cluster(cluster, releases):
                 check_heal(hosts[0], original, other)
     for workload in (*workloads, operators):
         workload.check_upgraded()
+
+
+def test_projects_become_revisions_through_power_cuts(cluster, releases):
+    n1, n2, n3 = hosts = cluster.hosts
+    program = releases.program(releases.new)
+    moving, steady = new_project(cluster, "moving"), new_project(cluster, "steady", n2)
+
+    def define(version):
+        steady.write({"key": version})
+        app = service(restart="always", environment={"VERSION": version}, secrets=["key"])
+        steady.define({"app": app}, secrets={"key": {"file": "key"}})
+
+    def sources(project):
+        history = json.loads(project.cli("--json", "compose", "history").stdout)
+        return history["warnings"] or [item["source"]["kind"] for item in history["items"]]
+
+    define("old")
+    moving.define({"db": service(restart="always", volumes=["./data:/relative"])})
+    for project in (moving, steady):
+        project.up()
+    moving.sh("db", "head -c 48000000 /dev/urandom >/relative/ballast; sync")
+    fingerprint, started = moving.sh("db", FINGERPRINT), steady.start_times("app")
+
+    cut_power_during_copy(cluster, moving, "--copies=2")
+    install(n1, program)
+    cluster.recover()
+    wait_for_verdict(n1, moving, survives=True)
+    eventually("the converted files", lambda: moving.sh("db", FINGERPRINT), fingerprint)
+
+    # The last upgrade raises the level, and the sequencers then replace the old documents.
+    for host in (n2, n3):
+        upgrade_by_hand(host, program)
+    cut_power(n1)
+    cluster.recover()
+    wait_for_members(hosts)
+    eventually("the files", lambda: moving.sh("db", FINGERPRINT), fingerprint)
+    eventually("the first source", lambda: sources(moving)[0], "existing")
+    assert sources(steady) == ["existing"]
+    assert (steady.up(), steady.start_times("app")) == ([], started)
+
+    define("new")
+    steady.up()
+    steady.compose("down")
+    steady.compose("rollback", "--wait", "1")
+    assert steady.sh("app", "echo $VERSION $(cat /run/secrets/key)") == "old old"
 
 
 def test_each_version_is_the_primary_of_the_other(cluster, releases):

@@ -301,7 +301,12 @@ impl<N: Node> Machine<N> {
             Input::Tick => {}
             Input::Message(from, message) => self.receive(now, from, *message),
             Input::Goal(goal) => {
-                self.tenure.iter_mut().for_each(|tenure| tenure.goal = Some(goal.clone()))
+                let known = self.contacts();
+                self.tenure.iter_mut().for_each(|tenure| tenure.goal = Some(goal.clone()));
+                // A node gets a copy or a vote only once it has answered.
+                if !self.contacts().is_subset(&known) {
+                    self.next_ping = now;
+                }
             }
             Input::Progress(progress) => {
                 self.tenure.iter_mut().for_each(|tenure| tenure.note_progress(now, progress))
