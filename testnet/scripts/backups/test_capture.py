@@ -7,11 +7,11 @@ import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from ..common import run, wait_until
+from ..common.freezer import is_frozen
 from ..compose.steps import new_project, service
 from ..data.steps import expect_rows
 from ..replication.disks import cached_bytes
@@ -30,7 +30,6 @@ from .steps import (
     start_db,
 )
 
-CGROUPS = Path("/sys/fs/cgroup")
 # At any instant, no file is longer than the one before it, or two bytes shorter than the first.
 APPEND_IN_ORDER = "while :; do echo >>/data/a; echo >>/data/z; echo >>/log/a; usleep 100; done"
 REPLICATED = ["--copies=2", "--size=128M"]
@@ -49,15 +48,6 @@ def start_busy_task(cluster, host, *flags):
     start_db(cluster, host, *flags, on_start=script)
     expect_growth(large)
     return large
-
-
-def is_frozen(host, pid):
-    lines = host.path(f"/proc/{pid}/cgroup").read_text().splitlines()
-    groups = {kind: path[1:] for _, kind, path in (line.split(":", 2) for line in lines)}
-    files = [CGROUPS / "freezer" / groups.get("freezer", "") / "freezer.state"]
-    files += [CGROUPS / mount / groups.get("", "") / "cgroup.events" for mount in ("", "unified")]
-    states = [line for file in files if file.exists() for line in file.read_text().splitlines()]
-    return "FROZEN" in states or "frozen 1" in states
 
 
 @pytest.mark.parametrize("flags", [[], REPLICATED], ids=["plain", "replicated"])
@@ -149,7 +139,7 @@ def test_pause_ends_although_the_agent_is_killed(cluster, client):
 
     with ThreadPoolExecutor(1) as pool:
         backup = pool.submit(client.cli, "backup", "run", check=False)
-        wait_until("the pause", lambda: is_frozen(n2, task), interval=0.002)
+        wait_until("the pause", lambda: is_frozen(n2.path(f"/proc/{task}")), interval=0.002)
         signal.pidfd_send_signal(agent, signal.SIGKILL)
         os.close(agent)
         expect_growth(large)
@@ -169,7 +159,7 @@ def test_paused_task_stays_paused(cluster, repository):
     [task] = wait_until("the task", lambda: n1.processes("sleep", "1d"))
     n1.cli("pause", "db")
     back_up(n1)
-    assert is_frozen(n1, task)
+    assert is_frozen(n1.path(f"/proc/{task}"))
     n1.cli("unpause", "db")
     expect_rows(cluster)
 

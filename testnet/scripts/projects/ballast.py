@@ -6,7 +6,7 @@ import subprocess
 from ..cluster import Cluster
 from ..common import expect, run, wait_until
 from ..compose.steps import Project
-from .steps import TIMEOUT
+from ..replication.steps import TIMEOUT
 
 # Copying the ballast takes long enough to be interrupted.
 FILL = """

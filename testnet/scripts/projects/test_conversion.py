@@ -1,9 +1,10 @@
 """Converting a running project to a replicated volume and back."""
 
 import os
+import subprocess
 
 from ..common import run, wait_until
-from ..compose.steps import home_project, remote_project, service
+from ..compose.steps import cut_power, eventually, home_project, remote_project, service
 from .ballast import FILL, FINGERPRINT, cut_power_during_copy
 from .steps import TIMEOUT, append, contents, project_volume, running, wait_for_verdict
 
@@ -53,6 +54,25 @@ def test_there_and_back_through_power_cuts(cluster):
     assert any(name.startswith("convert_named.old-") for name in cluster.volumes())
     wait_until("a plain volume", lambda: not volume.view().get("replication"), TIMEOUT)
     assert project.up() == []
+
+
+def test_the_end_of_replication_resumes_after_a_power_cut(cluster):
+    home, project = cluster.first, home_project(cluster, "single")
+    project.define({"db": service(restart="always", volumes=["db:/db"])}, volumes={"db": None})
+    project.up("--copies=2")
+    append(project, "db", ["/db/rows"], "kept")
+
+    def replication():
+        return cluster.volumes()["single.starling"].get("replication")
+
+    with subprocess.Popen(project.argv("compose", "up", "-d", "--copies=1")):
+        try:
+            wait_until("one copy", lambda: replication()["copies"] == 1, TIMEOUT, interval=0.005)
+        finally:
+            cut_power(home)
+    cluster.recover()
+    eventually("the replication", replication, None)
+    eventually("the rows", lambda: contents(project, "db", ["/db/rows"]), {"/db/rows": "kept"})
 
 
 def test_converting_back_keeps_the_checkout_in_place(cluster):

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from ..common.freezer import is_frozen
 from ..common.hosts import Host
 from ..common.images import busybox_layer, write_archive
 from ..common.recipes import BUSYBOX_CONFIG
@@ -77,6 +78,11 @@ class Replica:
 
     def is_running(self) -> bool:
         return os.path.exists(self.process / "root/dev/shm/requests")
+
+    def is_paused(self) -> bool:
+        with suppress(OSError):
+            return is_frozen(self.process, or_freezing=True)
+        return False
 
     def read(self, path: str) -> set[str] | None:
         """Return the words of a file in the container, or `None` if the container has ended."""

@@ -133,7 +133,9 @@ class World:
         """No service runs without its records, secrets and shipped files."""
         for workload, replicas in self.replicas().items():
             for replica in replicas:
-                workload.check(replica)
+                # A former primary still caches outdated files, so it must pause their users.
+                if not replica.is_paused():
+                    workload.check(replica)
 
     def check_disks(self) -> None:
         """Every record is on some disk, unless that disk was destroyed."""

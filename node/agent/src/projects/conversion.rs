@@ -76,6 +76,22 @@ fn check_links(directory: &Path, moves: &[Move], layout: &Layout) -> Result<(), 
     Ok(())
 }
 
+impl Projects {
+    pub(super) async fn end_replication(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+    ) -> Result<(), ServiceError> {
+        let _alone = self.converting.lock().await;
+        // Another `up` may have asked for copies during the wait.
+        if self.agent.project(project).await?.storage.copies.is_some() {
+            return Ok(());
+        }
+        let plain = ReplicationRequest { copies: Some(1), ..ReplicationRequest::default() };
+        self.volumes.update_volume(principal, &project.qualified_volume(), plain).await.map(drop)
+    }
+}
+
 impl Conversion {
     /// Refuses what it can before anything stops, and provides the volume.
     pub(super) async fn plan(
@@ -367,12 +383,8 @@ impl Conversion {
         {
             return Ok(None);
         }
-        let _alone = projects.converting.lock().await;
-        let (name, plain) = (
-            self.project.qualified_volume(),
-            ReplicationRequest { copies: Some(1), ..ReplicationRequest::default() },
-        );
-        projects.volumes.update_volume(&self.principal, &name, plain).await?;
+        projects.end_replication(&self.principal, &self.project).await?;
+        let name = self.project.qualified_volume();
         Ok(Some(match record.layout.is_empty() {
             true => format!("the volume {name} is kept; `starling volume rm {name}` deletes it"),
             false => format!(

@@ -213,11 +213,15 @@ pub(super) fn check_inheritance(
         && (inherits(spec)
             || own.any(|job| inherits(&job.spec) || (job.number() > 1 && holds_volumes(&job.spec))))
     {
-        return Err(other_client(
-            spec,
-            "several replicas cannot take over its anonymous volumes",
-            &format!("delete their data with `starling compose rm -sv {service}`"),
-        ));
+        let message = format!(
+            "several replicas of {} cannot take over its anonymous volumes",
+            spec.reference()
+        );
+        let complaint = Complaint::new("other_client", message)
+            .because("they come from Docker Compose's containers, or from the project volume");
+        return Err(ServiceError::conflict(complaint.hint(format!(
+            "use `docker compose up` for its containers, `up --copies 2` for one replica, or delete their data with `starling compose rm -sv {service}`"
+        ))));
     }
     Ok(())
 }

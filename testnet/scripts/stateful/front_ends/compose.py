@@ -109,6 +109,8 @@ class StarlingCompose(Project):
         self.copies = copies
         self.up_flags = [f"--copies={copies}"]
         self.delivered = None
+        # Out of the project's volume, an anonymous one has a name that replicas would share.
+        self.scalable = "anonymous" not in self.features or copies > 1
         for volume in self._converted():
             volume.mirrored = True
 

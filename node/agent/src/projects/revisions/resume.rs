@@ -50,6 +50,8 @@ struct Duty {
     /// The rollouts of this node, and those that it may take over.
     rollouts: Vec<Rollout>,
     is_busy: bool,
+    /// Whether the last step of `up --copies 1` has begun, and not ended.
+    is_dissolving: bool,
 }
 
 impl Duty {
@@ -79,7 +81,11 @@ impl Duty {
         });
         let needs_migration =
             project.needs_migration(reader) && (is_sequencer || !is_ordered(core.state()));
+        let (namespace, volume) = project.volume();
+        let mirror = core.state().mirror_named(&namespace, &volume);
         Some(Self {
+            is_dissolving: record.storage.copies.is_none()
+                && mirror.is_some_and(|own| own.replication.copies == 1),
             is_sequencer,
             needs_write: needs_migration || (is_sequencer && !project.overruled(reader).is_empty()),
             rollouts: rollouts.cloned().collect(),
@@ -154,6 +160,9 @@ impl Projects {
         }
         for rollout in duty.rollouts.iter().filter(|rollout| !self.running.has(rollout.id)) {
             Box::pin(self.resume(project, rollout.id)).await?;
+        }
+        if duty.is_dissolving && duty.is_sequencer && !duty.is_busy {
+            Box::pin(self.end_replication(&self.agent.own_principal(), project)).await?;
         }
         let has_actor = self.last_actor(project).is_some();
         if duty.is_busy || !(duty.is_sequencer || has_actor) {
