@@ -32,7 +32,7 @@ from .operations.lifecycle import deploy
 from .options import ROUND_STEPS, Options
 from .store import store_image
 from .workload import State
-from .world import World
+from .world import DISK_BYTES, World
 
 # 60 is a multiple of most numbers of candidates.
 NUMBERS = st.tuples(*[st.sampled_from(range(60))] * 6)
@@ -45,7 +45,11 @@ def _install() -> None:
     store_image(0, declares_volume=False)
 
 
-SETUP = Setup(flags=[*ALL_CLIENTS.flags, f"--http-listen=0.0.0.0:{HTTPS_PORT}"], install=_install)
+SETUP = Setup(
+    flags=[*ALL_CLIENTS.flags, f"--http-listen=0.0.0.0:{HTTPS_PORT}"],
+    disk_bytes=DISK_BYTES,
+    install=_install,
+)
 
 
 @dataclass

@@ -14,7 +14,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ..cluster import Cluster, Setup
+from ..cluster import Cluster
 from ..common import Failure, expect, wait_until
 from ..common.hosts import Host, shut_down, wait_for_members
 from .backups import Backups
@@ -29,6 +29,8 @@ Command = Callable[[], object]
 
 # How long a step waits for a result that a fault may prevent. No verdict depends on it.
 PATIENCE = 1.5
+# Each replicated project reserves 1 GiB on two hosts.
+DISK_BYTES = 8 << 30
 # The directory with the files of the workloads.
 PROJECTS = "projects"
 
@@ -82,7 +84,7 @@ class World:
     def new_host(self, kind: type[Host]) -> Host:
         """Power on an empty host. It has no agent yet."""
         first, number = self.cluster.first, next(self._host_numbers)
-        host = kind(first.binary, self.cluster.scratch, number, Setup.disk_bytes)
+        host = kind(first.binary, self.cluster.scratch, number, DISK_BYTES)
         host.flags = first.flags
         self._new_hosts.callback(shut_down, host)
         host.power_on()
