@@ -44,6 +44,21 @@ def test_home_outlives_down(cluster: Cluster, client: str) -> None:
     expect("the relative path", other.sh("db", "cat /data/file"), "home")
 
 
+def test_a_new_volume_joins_the_anonymous_ones_of_its_service(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    project = new_project(cluster, "joined")
+    db = service(restart="always", volumes=["/anonymous", "db:/db"])
+    project.define({"db": db}, volumes={"db": None})
+    project.up()
+    project.sh("db", "echo kept >/anonymous/row")
+    project.compose("down")
+    n1.cli("volume", "rm", "joined_db")
+    (anonymous,) = cluster.volumes()
+    n1.cli("volume", "move", anonymous, n2.name)
+    project.up()
+    assert (project.nodes(), project.sh("db", "cat /anonymous/row")) == ({"db": ["n2"]}, "kept")
+
+
 def test_move_home(cluster: Cluster) -> None:
     old, new = (new_project(cluster, "moved", host) for host in cluster.hosts[:2])
     for project in (old, new):

@@ -13,8 +13,10 @@ from ..compose.steps import (
     cut_power,
     eventually,
     home_project,
+    http_get,
     job_names,
     remote_project,
+    server,
     service,
 )
 from .steps import (
@@ -34,6 +36,10 @@ def history(project):
 
 def states(project):
     return [revision["state"] for revision in history(project)]
+
+
+def ready_nodes(host):
+    return [node["name"] for node in host.listed("nodes") if node["state"] == "ready"]
 
 
 def release(project, version, **keys):
@@ -148,6 +154,36 @@ def test_a_rollback_that_cannot_succeed_changes_nothing(cluster):
     assert (states(project), project.up()) == (["applied"] * 2, [])
 
 
+def test_services_swap_their_ports_and_routes(cluster):
+    project = home_project(cluster, "swapped")
+    for first, second in ("ab", "ba"):
+        route = {"x-starling": {"route": ["swapped.test:80"]}}
+        services = {
+            first: server(first, restart="always", ports=["8391:80"], **route),
+            second: server(second, restart="always", ports=["8392:80"]),
+        }
+        project.define(services)
+        project.up()
+    eventually("the page", lambda: http_get(cluster.first.address, 8391), "b")
+    project.compose("rollback", "--wait")
+    eventually("the earlier page", lambda: http_get(cluster.first.address, 8391), "a")
+
+
+def test_a_rollback_from_a_new_clone_touches_only_what_differs(cluster):
+    clones = [home_project(cluster, f"{number}/cloned") for number in range(4)]
+    for clone, name in zip(clones, ("good", "bad", "bad", "bad"), strict=True):
+        app = service(restart="always", environment={"VERSION": name}, volumes=["./conf:/conf:ro"])
+        clone.write({"conf": "same"})
+        clone.define({"app": app, "seed": {"image": "busybox", "command": ["echo", "seeded"]}})
+    clones[0].compose("up", "-d")
+    for clone in clones[1:3]:
+        clone.up("app")
+    clones[2].compose("rollback", "--wait")
+    assert version(clones[2]) == "good"
+    assert clones[2].cli("logs", "cloned-seed").stdout.split() == ["seeded"]
+    assert clones[3].error("compose", "up", "-d")["code"] == "newer_revision"
+
+
 def test_an_undone_rollout_counts_as_a_rollback(cluster):
     project = home_project(cluster, "undone")
     for name in ("old", "good", "bad"):
@@ -206,6 +242,9 @@ def test_a_node_that_cannot_reach_the_home_changes_nothing(cluster):
     for name in ("one", "two"):
         release(project, name)
         project.up()
+    spread = home_project(cluster, "spread")
+    spread.define({"app": service(restart="always", deploy={"replicas": 2})})
+    spread.up()
     stale = without_checkout(cluster.hosts[1], project)
     assert len(history(stale)) == 2
     with partitioned(stale.client):
@@ -214,6 +253,8 @@ def test_a_node_that_cannot_reach_the_home_changes_nothing(cluster):
         release(stale, "stale")
         for command in (["up", "-d"], ["rollback"], ["down", "-v"], ["stop"]):
             assert stale.error("compose", *command)["code"] == "home_unreachable"
+        eventually("the ready nodes", lambda: ready_nodes(stale.client), ["n2"])
+        assert stale.error("compose", "-p", "spread", "down")["code"] == "home_unreachable"
     eventually("the revisions", lambda: states(stale), ["applied"] * 3)
     assert version(project) == "three"
 

@@ -4,6 +4,7 @@ use gossip_core::id::NodeId;
 use gossip_core::moment::Moment;
 use gossip_core::spec::{GroupSpec, JobSpec, Program};
 use starling_api::file::project::{ProjectJob, holds_volumes, inherited_volumes};
+use starling_api::file::resources::NeededVolume;
 use starling_api::text::few;
 use starling_api::types::Complaint;
 use starling_core::Core;
@@ -224,6 +225,20 @@ pub(super) fn check_inheritance(
         ))));
     }
     Ok(())
+}
+
+/// Has a service's new volumes created where its anonymous ones are, which outlive `down`.
+pub(super) fn keep_together(spec: &JobSpec, volumes: &[VolumeView], needed: &mut [NeededVolume]) {
+    let own = volumes
+        .iter()
+        .filter(|volume| volume.anonymous && volume.used_by.contains(&spec.reference()));
+    for (name, _) in spec.groups.iter().flat_map(GroupSpec::volumes) {
+        let name = format!("{}/{name}", spec.namespace);
+        let wanted = needed.iter_mut().find(|volume| volume.name == name);
+        if let Some(beside) = wanted.and_then(|volume| volume.beside.as_mut()) {
+            beside.extend(own.clone().map(|volume| volume.name.clone()));
+        }
+    }
 }
 
 /// Names the volumes of a service that were written on both sides of a partition.

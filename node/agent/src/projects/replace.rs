@@ -3,7 +3,7 @@
 //! Invariant: the old containers have stopped before the new job is stored, and are removed only after.
 
 use gossip_core::id::JobId;
-use gossip_core::spec::{CONTAINER_LABEL, GroupSpec, JobKind, JobSpec, Program};
+use gossip_core::spec::{CONTAINER_LABEL, GroupSpec, JobKind, JobSpec};
 use starling_api::deploy::{Done, JobReport, are_alike, runs_alike};
 use starling_api::file::project::{DEPENDS_ON_LABEL, ProjectJob, Replace, container_number};
 use starling_api::types::{Change, Complaint, Submission};
@@ -225,32 +225,6 @@ impl Replacement<'_> {
             .look(move |core, _| super::changed_since(core, objects, since))
             .await?)
     }
-}
-
-/// Refuses the ports and routes that another job has. The project's own members may release theirs in time.
-pub(super) async fn check_entrances(
-    projects: &Projects,
-    members: &[Member],
-    spec: &JobSpec,
-) -> Result<(), ServiceError> {
-    let held = Vec::from_iter(members.iter().filter_map(|member| member.job.as_ref()?.container()));
-    let is_held = |number: u16| {
-        held.iter().any(|old| {
-            old.ports.iter().any(|port| port.host == number)
-                || old.networking.ingress.iter().any(|port| port.published == number)
-        })
-    };
-    let mut wanted = spec.clone();
-    for task in wanted.tasks_mut() {
-        let Program::Container(own) = &mut task.run else { continue };
-        own.ports.retain(|port| !is_held(port.host));
-        own.networking.ingress.retain(|port| !is_held(port.published));
-        own.networking.routes.retain(|_| held.iter().all(|old| old.networking.routes.is_empty()));
-        // Their subnets may not exist yet.
-        own.networking.addresses.clear();
-    }
-    crate::network::check_conflicts(&projects.network, &wanted).await?;
-    check_ports(projects, members, spec).await
 }
 
 /// Refuses a new ingress port that something has on the service's own node.

@@ -1,5 +1,6 @@
 //! Commits a request as the next revision of its project, and reads the history.
 
+pub(super) mod entrances;
 mod observed;
 pub(crate) mod resume;
 mod rollback;

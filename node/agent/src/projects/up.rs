@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
 use super::revisions::rollout::Run;
-use super::revisions::{Committed, Purpose};
+use super::revisions::{Committed, Purpose, entrances};
 use super::{Projects, preflight};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -110,13 +110,9 @@ impl Projects {
         request: &UpRequest,
     ) -> Result<(), ServiceError> {
         let members = self.members(principal, project, None).await?;
-        let is_affected = |member: &&Member| {
-            request.orphans.contains(member.service())
-                || (!member.is_one_off() && request.services.contains_key(member.service()))
-        };
         let jobs = members
             .iter()
-            .filter(is_affected)
+            .filter(|member| is_affected(member, request))
             .filter_map(|member| Some(member.job.as_ref()?.view.id));
         let jobs = Vec::from_iter(jobs);
         self.agent
@@ -176,8 +172,9 @@ impl Projects {
             take(&mut service.spec, None);
             check(&service.spec)?;
         }
-        let members = self.members(principal, project, None).await?;
+        let mut members = self.members(principal, project, None).await?;
         let deployed: Vec<_> = members.iter().filter_map(Member::view).collect();
+        members.retain(|member| is_affected(member, request));
         let networks = request.prerequisites.networks.iter().map(|network| {
             let name = network.name.rsplit('/').next().unwrap_or_default();
             ObjectName::new(Kind::Network, &project.namespace, name)
@@ -196,6 +193,7 @@ impl Projects {
             }
             preflight::check_inheritance(spec, name, &deployed)?;
             warnings.extend(preflight::diverged_volumes(spec, &volumes));
+            preflight::keep_together(spec, &volumes, &mut request.prerequisites.volumes);
             warnings.extend(manage::pin(&self.images, principal, spec).await?);
             manage::apply_config(&self.images, spec).await?;
             request.parts.extend(self.place_anonymous(project, (name, service), &deployed).await?);
@@ -205,7 +203,7 @@ impl Projects {
             }
             // Later, other services may have stopped, and their data may have moved.
             check_references(&self.agent, spec, |name| added.contains(name)).await?;
-            super::replace::check_entrances(self, &members, spec).await?;
+            entrances::check(self, &members, spec).await?;
             warnings.extend(preflight::drop_missing_paths(&self.jobs, spec).await);
             warnings.extend(
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)
@@ -229,6 +227,12 @@ impl Projects {
         self.agent.store.look(move |core, _| preflight::check_together(core, &specs)).await??;
         Ok(warnings)
     }
+}
+
+/// Whether the request replaces or removes it.
+fn is_affected(member: &Member, request: &UpRequest) -> bool {
+    request.orphans.contains(member.service())
+        || (!member.is_one_off() && request.services.contains_key(member.service()))
 }
 
 fn check_request(

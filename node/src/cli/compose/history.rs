@@ -1,6 +1,7 @@
 //! `compose history`, `rollback` and `config --deployed`.
 
 use clap::Args;
+use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_agent::host::clock::wall_now;
 use starling_api::file::project::Condition;
@@ -94,9 +95,13 @@ pub(super) async fn rollback(
     let exit =
         follow(&format!("{}/rollback", deployment.route), &request, Report::Jobs, client, out)
             .await?;
-    let mut groups = deployment.view.jobs.iter().flat_map(|job| &job.spec.groups);
-    if groups.any(|group| group.volumes().next().is_some() || group.binds().next().is_some()) {
-        out.note("note: volumes and mounted directories keep their present data");
+    let has_data = |spec: &JobSpec| {
+        spec.groups.iter().any(|group| group.volumes().next().is_some())
+            || spec.binds().next().is_some()
+            || spec.live_paths().next().is_some()
+    };
+    if deployment.view.jobs.iter().any(|job| has_data(&job.spec)) {
+        out.note("note: volumes, and files that are mounted in place, keep their present contents");
     }
     verdict(deployment, client, out).await.map(|()| exit)
 }

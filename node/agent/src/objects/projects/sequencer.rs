@@ -48,7 +48,7 @@ pub(crate) struct Sequencer {
     pub(crate) is_lost: bool,
     /// With its term. `None` while each node writes for itself, as the previous release does.
     pub(super) authority: Option<(Authority, u64)>,
-    /// Whether the project runs without its home, and can therefore be changed without it.
+    /// Whether the project runs without its home, and half of the members can therefore change it.
     pub(crate) is_optional: bool,
 }
 
@@ -65,8 +65,12 @@ impl Sequencer {
             true => primary.unwrap_or((home, Some((Authority::Home(home), 0)))),
             false => (core.me(), None),
         };
-        let is_optional =
-            primary.is_none() && record.history.current().is_some_and(|own| !own.needs_home);
+        // A removal in the minority would win over a later release of the others.
+        let (lost, reached): (Vec<_>, Vec<_>) =
+            core.state().nodes().partition(|(node, _)| core.is_lost(node));
+        let is_optional = primary.is_none()
+            && reached.len() >= lost.len()
+            && record.history.current().is_some_and(|own| !own.needs_home);
         Self {
             node,
             name: core.node_name(&node),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use gossip_core::spec::{JobSpec, Program};
 use starling_api::file::compose::inherit_volumes;
 use starling_api::file::project::{Condition, ServiceRequest, UpEvent, UpRequest};
-use starling_api::file::revision::{Definition, RollbackRequest};
+use starling_api::file::revision::{Definition, RollbackRequest, fingerprint};
 use starling_api::types::Complaint;
 use starling_core::effect::Ack;
 use tokio::sync::mpsc;
@@ -61,8 +61,23 @@ impl Projects {
             (earlier.at_home(&home, &view.paths), self.deployed(principal, &project).await?);
         target.disown_external(&current);
         let has_job = |name: &str| deployed.get(name).is_some_and(|job| !job.is_removed);
+        let is_changed = |name: &str| {
+            let wanted = target.services.get(name).map(|own| fingerprint(&own.spec, home.node));
+            let runs = deployed.get(name).map(|job| fingerprint(&job.spec, home.node));
+            !has_job(name) || wanted != runs || target.version_of(name) != current.version_of(name)
+        };
+        let is_needed = |name: &str| {
+            let users = target.services.iter().filter(|(user, _)| is_changed(user));
+            users
+                .filter_map(|(_, own)| own.dependencies.get(name))
+                .any(|until| *until != Condition::Completed)
+        };
+        // An unchanged service that has ended or was stopped stays so, unless the whole project has.
+        let is_up = deployed.values().any(|job| job.view.state.is_live());
         let is_included = |name: &str| {
+            let is_live = deployed.get(name).is_some_and(|job| job.view.state.is_live());
             target.services.get(name).is_some_and(|own| !own.has_profiles() || has_job(name))
+                && (is_live || !is_up || is_changed(name) || is_needed(name))
         };
         let mut request = UpRequest {
             prerequisites: target.prerequisites.clone(),
@@ -76,7 +91,7 @@ impl Projects {
                 .collect(),
             wait_timeout_s: wanted.wait_timeout_s,
             stop_timeout_s: wanted.stop_timeout_s,
-            ..UpRequest::new(home)
+            ..UpRequest::new(home.clone())
         };
         for name in target.services.keys().filter(|name| is_included(name)) {
             let Some(mut own) = target.request(name, is_included) else { continue };

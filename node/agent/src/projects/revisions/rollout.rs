@@ -152,7 +152,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Removes the orphans, stores the values and moves the data.
+    /// Removes the orphans, stores the values, moves the data, and frees the ports that change hands.
     async fn prepare(&self) -> Result<(), ServiceError> {
         let conversion @ Conversion { principal, project, request, .. } = &self.run.conversion;
         let orphans = self.wanted(|rollout| rollout.orphans.clone()).await?.unwrap_or_default();
@@ -179,6 +179,11 @@ impl Applier<'_> {
         }
         let notices = Box::pin(conversion.run(self.projects, &self.operator)).await?;
         self.warn(notices).await;
+        let members = self.projects.members(principal, project, None).await?;
+        for member in members.iter().filter(|member| super::entrances::loses_any(member, request)) {
+            self.check_wanted(member.service()).await?;
+            self.operator.stop(member, Some(&request.services[member.service()].spec)).await?;
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::spec::{JobSpec, Program};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::deploy::bare;
 use crate::file::project::{
@@ -273,10 +273,16 @@ impl Definition {
         own.map(|(name, value)| (name.to_string(), value.0.as_str())).collect()
     }
 
-    /// Equal if the service runs the same in two definitions. `None` if this one lacks it.
+    /// Equal if the service runs the same in two definitions, each in its directory. `None` if this one lacks it.
     pub fn version_of(&self, service: &str) -> Option<Digest> {
         let spec = &self.services.get(service)?.spec;
-        Some(Digest::of(&(fingerprint(spec, self.home.node), self.values_of(spec))))
+        let mut text = json!(comparable(spec, self.home.node)).to_string();
+        if let Some(directory) = &self.home.directory {
+            let quoted = json!(directory.to_string_lossy()).to_string();
+            let inside = format!("{}/", &quoted[..quoted.len() - 1]);
+            text = text.replace(&quoted, "\".\"").replace(&inside, "\"./");
+        }
+        Some(Digest::of(&(text, image_ids(spec), self.values_of(spec))))
     }
 
     pub fn version(&self) -> Digest {

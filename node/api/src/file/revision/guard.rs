@@ -178,9 +178,11 @@ impl History {
             change.split_once(':').is_none_or(|(subject, _)| undone.contains(subject))
         };
         let changes = few(next.changes_since(current).into_iter().filter(concerns).collect());
-        let message = format!("this checkout is unchanged, and would undo revision {number}");
+        let names = few(Vec::from_iter(undone)).join(", ");
+        let message =
+            format!("this checkout has nothing new for {names}, and would undo a later release");
         Err(Complaint::new("newer_revision", message)
-            .because(format!("that came from {}{by}, at {}", author.source, timestamp(author.time)))
+            .because(format!("the current revision {number} came from {}{by}, at {}", author.source, timestamp(author.time)))
             .because(format!("this checkout differs from it: {}", changes.join("; ")))
             .hint(format!("update the checkout (`starling compose config --deployed` prints what runs), or deploy it as it is with `up --force`; `rollback {number}` starts that revision again")))
     }

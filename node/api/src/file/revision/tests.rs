@@ -141,6 +141,19 @@ fn changes_and_the_deployed_file_name_keys_and_hide_secrets() {
     assert_eq!(again.version(), deployed.current().version(), "{config}");
 }
 
+#[test]
+fn a_version_does_not_depend_on_its_directory() {
+    let version = |directory: &str, source: &str| {
+        let home = Home { directory: Some(directory.into()), ..home() };
+        let file = format!("services: {{app: {{image: box, volumes: ['{source}:/data']}}}}");
+        let request = UpRequest { home: home.clone(), ..request(&file, directory) };
+        Definition::empty(home).after(&request, &BTreeSet::new()).version()
+    };
+    assert_eq!(version("/ci/1", "/ci/1/data"), version("/ci/2", "/ci/2/data"));
+    assert_eq!(version("/ci/1", "/ci/1"), version("/ci/2", "/ci/2"));
+    assert_ne!(version("/ci/1", "/ci/10"), version("/ci/2", "/ci/20"));
+}
+
 const WITH_KEY: &str =
     "{services: {app: {image: box, secrets: [key]}}, secrets: {key: {environment: KEY}}}";
 

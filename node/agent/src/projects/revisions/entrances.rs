@@ -1,0 +1,73 @@
+//! Moves published ports and routes between the services of one project.
+
+use gossip_core::container::Route;
+use gossip_core::spec::{JobSpec, Program};
+use starling_api::file::project::{Replace, UpRequest};
+
+use crate::error::ServiceError;
+use crate::projects::Projects;
+use crate::projects::inventory::Member;
+use crate::projects::replace::check_ports;
+
+/// What only one job can have.
+#[derive(Debug, PartialEq, Eq)]
+enum Entrance {
+    Port { number: u16, is_udp: bool },
+    Route { host: String, path: String },
+}
+
+impl Entrance {
+    fn route(route: &Route) -> Self {
+        Self::Route { host: route.host.clone(), path: route.path.clone() }
+    }
+
+    fn of(spec: &JobSpec) -> Vec<Self> {
+        let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
+        let mut all = Vec::new();
+        for own in tasks.filter_map(|task| task.run.container()) {
+            let plain = own.ports.iter().map(|port| (port.host, port.udp));
+            let ports =
+                plain.chain(own.networking.ingress.iter().map(|port| (port.published, port.udp)));
+            let fixed = ports.filter(|(number, _)| *number != 0);
+            all.extend(fixed.map(|(number, is_udp)| Self::Port { number, is_udp }));
+            all.extend(own.networking.routes.iter().map(Self::route));
+        }
+        all
+    }
+}
+
+/// Refuses the ports and routes that another job has. The `replaced` members will release theirs.
+pub(in crate::projects) async fn check(
+    projects: &Projects,
+    replaced: &[Member],
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
+    let jobs = replaced.iter().filter_map(|member| member.job.as_ref());
+    let held = Vec::from_iter(jobs.flat_map(|job| Entrance::of(&job.spec)));
+    let is_new = |number, is_udp| !held.contains(&Entrance::Port { number, is_udp });
+    let mut wanted = spec.clone();
+    for task in wanted.tasks_mut() {
+        let Program::Container(own) = &mut task.run else { continue };
+        own.ports.retain(|port| is_new(port.host, port.udp));
+        own.networking.ingress.retain(|port| is_new(port.published, port.udp));
+        own.networking.routes.retain(|route| !held.contains(&Entrance::route(route)));
+        // Their subnets may not exist yet.
+        own.networking.addresses.clear();
+    }
+    crate::network::check_conflicts(&projects.network, &wanted).await?;
+    check_ports(projects, replaced, spec).await
+}
+
+/// Whether the request gives a port or a route of this member to another service. It must then stop first.
+pub(super) fn loses_any(member: &Member, request: &UpRequest) -> bool {
+    let own = request.services.get(member.service()).filter(|own| own.replace != Replace::Never);
+    let Some((job, own)) = member.job.as_ref().filter(|_| member.is_live()).zip(own) else {
+        return false;
+    };
+    let (mut released, kept) = (Entrance::of(&job.spec), Entrance::of(&own.spec));
+    released.retain(|entrance| !kept.contains(entrance));
+    let mut wanted = request.services.values().flat_map(|service| Entrance::of(&service.spec));
+    !member.is_one_off()
+        && !released.is_empty()
+        && wanted.any(|entrance| released.contains(&entrance))
+}
