@@ -84,7 +84,8 @@ impl Agent {
     /// Gives the sequencer this node's changes of the project's jobs, unless it is known to be unreachable.
     pub(crate) async fn report_project(&self, project: &ProjectName) -> Result<(), ServiceError> {
         let key = project.clone();
-        match self.store.read(move |reader| Sequencer::of(reader, &key).is_lost).await? {
+        let sequencer = self.store.read(move |reader| Sequencer::of(reader, &key)).await?;
+        match sequencer.is_lost || sequencer.node == self.facts.node {
             true => Ok(()),
             false => self.call_sequencer(project, None, false).await,
         }

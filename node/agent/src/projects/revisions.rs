@@ -56,14 +56,10 @@ pub(super) struct Draft {
     observed: Observed,
     current: Definition,
     next: Definition,
+    is_change: bool,
 }
 
 impl Draft {
-    fn is_change(&self) -> bool {
-        !self.current.is_same(&self.next)
-            && (self.record.history.number() > 0 || !self.next.services.is_empty())
-    }
-
     /// Refuses a request that was made without knowing of another source's revision.
     fn check_parent(
         &self,
@@ -80,9 +76,7 @@ impl Draft {
             // One checkout may deploy its services in parallel.
             _ => own != other || self.current.copies != self.next.copies,
         };
-        match later
-            .rfind(|revision| conflicts(&revision.author.source))
-            .filter(|_| self.is_change())
+        match later.rfind(|revision| conflicts(&revision.author.source)).filter(|_| self.is_change)
         {
             Some(other) => Err(changed_before(project).because(format!(
                 "revision {} came from {} meanwhile",
@@ -102,7 +96,7 @@ impl Draft {
             own.replace != Replace::Always
                 && self.observed.services.get(name).is_some_and(|job| is_running(job, name))
         };
-        self.is_change()
+        self.is_change
             || !request.orphans.is_empty()
             || !request.services.iter().all(is_done)
             || self.record.history.current().is_some_and(|current| current.has_failed)
@@ -177,7 +171,9 @@ impl Projects {
                 .check_release(request, &earlier, &next)
                 .map_err(|_| ServiceError::conflict(refusal))?;
         }
-        let draft = Draft { record, observed, current, next };
+        let is_change =
+            !current.is_same(&next) && (record.history.number() > 0 || !next.services.is_empty());
+        let draft = Draft { record, observed, current, next, is_change };
         draft.check_parent(project, request, &purpose.source(request))?;
         super::checkouts::check_origin(project, &draft.record, request.origin.as_ref())
             .map(|()| draft)
@@ -187,7 +183,7 @@ impl Projects {
     pub(super) async fn commit(
         &self,
         conversion: &Conversion,
-        purpose: &Purpose,
+        (purpose, mut reviewed): (&Purpose, Option<Draft>),
         ack: Ack,
     ) -> Result<Committed, ServiceError> {
         let Conversion { principal, project, request, .. } = conversion;
@@ -197,7 +193,14 @@ impl Projects {
             self.home_update(principal, (&request.home, request.origin.as_ref()), data_paths).await;
         let mut retries = Retries::default();
         loop {
-            let draft = self.draft(project, request, purpose).await?;
+            let latest = self.agent.project(project).await?;
+            let draft = match reviewed
+                .take()
+                .filter(|draft| draft.record == latest && !conversion.stops_services())
+            {
+                Some(draft) => draft,
+                None => self.draft(project, request, purpose).await?,
+            };
             let mut record = ProjectRecord::clone(&draft.record);
             if matches!(purpose, Purpose::Up) {
                 home.apply(&mut record);
@@ -208,7 +211,7 @@ impl Projects {
             let (history, mut chunks, mut changes) = (&mut record.history, Vec::new(), None);
             // An earlier attempt may have been stored without an answer.
             let mut makes = history.rollout(conversion.id).and_then(|own| own.makes);
-            if draft.is_change() {
+            if draft.is_change {
                 let Draft { current, next, .. } = &draft;
                 history.cancel(|service| current.version_of(service) != next.version_of(service));
                 if matches!(purpose, Purpose::Rollback(..)) && current.version() != next.version() {

@@ -12,6 +12,7 @@ use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservati
 use starling_api::types::Complaint;
 use starling_api::volumes::VolumeReport;
 use starling_api::volumes::replication::ReplicationRequest;
+use starling_core::view::volume_views::{CopyRole, CopyView};
 
 use super::Projects;
 use super::inventory::ProjectName;
@@ -178,7 +179,10 @@ impl Projects {
         if old.is_some_and(|old| old.copies == copies) && bytes <= SMALL_BYTES {
             return Ok(());
         }
-        let used = match volume.as_ref().filter(|volume| !volume.copies.is_empty()) {
+        // The volume of an earlier conversion may have been abandoned with its disk.
+        let is_unused = self.layout(project).await?.is_empty();
+        let counts = |copy: &CopyView| !is_unused || copy.state != CopyRole::Diverged;
+        let used = match volume.as_ref().filter(|volume| volume.copies.iter().any(counts)) {
             Some(_) => {
                 self.tree(principal, project).await?.measure("").await?.unwrap_or_default().bytes
             }

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
 use super::revisions::rollout::Run;
-use super::revisions::{Committed, Purpose, entrances};
+use super::revisions::{Committed, Draft, Purpose, entrances};
 use super::{Projects, preflight};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -56,7 +56,8 @@ impl Projects {
         (mut request, purpose): (UpRequest, Purpose),
         ack: Ack,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
-        let warnings = Box::pin(self.review(principal, &project, &mut request, &purpose)).await?;
+        let (draft, warnings) =
+            Box::pin(self.review(principal, &project, &mut request, &purpose)).await?;
         let Prerequisites { networks, volumes, .. } = request.prerequisites.clone();
         let place = (Some(project.name.clone()), request.home.node);
         let conversion = Box::pin(Conversion::plan(self, principal, project, request)).await?;
@@ -70,7 +71,7 @@ impl Projects {
         .await?;
         let claim = self.running.claim(conversion.id);
         let Committed { revision, is_tracked } =
-            Box::pin(self.commit(&conversion, &purpose, ack)).await?;
+            Box::pin(self.commit(&conversion, (&purpose, Some(draft)), ack)).await?;
         let makes = revision.as_ref().map(|revision| revision.number);
         let committed = revision.filter(|_| conversion.request.model.is_some());
         let first = committed.map(|revision| UpEvent::Committed { revision: revision.into() });
@@ -80,26 +81,26 @@ impl Projects {
         Ok(self.roll_out(run, warnings.chain(first).collect()))
     }
 
-    /// Completes the request, unless something refuses it. Returns warnings.
+    /// Completes the request, unless something refuses it. Returns its draft, and warnings.
     async fn review(
         &self,
         principal: &Principal,
         project: &ProjectName,
         request: &mut UpRequest,
         purpose: &Purpose,
-    ) -> Result<Vec<String>, ServiceError> {
+    ) -> Result<(Draft, Vec<String>), ServiceError> {
         self.check_origin(project, request.origin.as_ref()).await?;
         self.check_home(principal, project, &request.home, request.moves_home).await?;
         let mut warnings = self.check_data(principal, project, request).await?;
         self.check_affected(principal, project, request).await?;
         warnings.extend(self.prepare(principal, project, request).await?);
-        self.draft(project, request, purpose).await?;
+        let draft = self.draft(project, request, purpose).await?;
         let profiles = std::mem::take(&mut request.profiles);
         if !profiles.is_empty() {
             let ProjectName { namespace, name } = project.clone();
             request.profiles = ProfileNeeds { namespace, project: name, ..profiles };
         }
-        Ok(warnings)
+        Ok((draft, warnings))
     }
 
     /// Applies admission to the jobs and values that the request replaces or removes.

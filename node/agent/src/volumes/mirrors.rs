@@ -42,8 +42,8 @@ use crate::store::{Interest, host};
 const PORT_OFFSET: u16 = 3;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A new volume needs several passes on each node before it is ready, and a command waits for that.
+/// The pauses start at this, and grow with its age.
 const NEW_INTERVAL: Duration = Duration::from_millis(15);
-const NEW_FOR: Duration = Duration::from_secs(1);
 /// A replica takes over no sooner than this after the primary's lease has ended.
 const LEASE_MARGIN: Duration = Duration::from_millis(mirror::PROMOTE_AFTER - mirror::LEASE);
 /// How long a shutdown waits for a file system that cannot be written back.
@@ -215,8 +215,8 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     };
     discard_snapshots(client.store.clone()).await;
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
-    let (mut objects, mut hurry_until) =
-        (manager.agent.store.watch(Interest::Everything), Instant::now());
+    let (mut objects, mut added_at) =
+        (manager.agent.store.watch(Interest::Everything), None::<Instant>);
     loop {
         let known = mirror_ids(&manager).await?;
         let is_active = manager
@@ -226,8 +226,10 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
             .await
             .ok_or(Gone)??;
         let pause = async {
-            tokio::time::sleep(if Instant::now() < hurry_until { NEW_INTERVAL } else { INTERVAL })
-                .await;
+            tokio::time::sleep(
+                added_at.map_or(INTERVAL, |at| (at.elapsed() / 5).clamp(NEW_INTERVAL, INTERVAL)),
+            )
+            .await;
             if is_active { Ok(()) } else { changes.changed().await.map_err(|_closed| Gone) }
         };
         let is_added = async || Ok::<_, Gone>(!mirror_ids(&manager).await?.is_subset(&known));
@@ -237,7 +239,7 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
         };
         tokio::select! { ended = pause => ended?, added = addition => added? }
         if is_added().await? {
-            hurry_until = Instant::now() + NEW_FOR;
+            added_at = Some(Instant::now());
         }
     }
 }

@@ -323,7 +323,7 @@ impl Projects {
         let current = self.definition(&project, &record).await?;
         conversion.request.prerequisites = current.map(|own| own.prerequisites).unwrap_or_default();
         conversion.request.profiles = record.profiles.clone();
-        self.commit(&conversion, &Purpose::Up, Ack::default()).await.map(drop)
+        self.commit(&conversion, (&Purpose::Up, None), Ack::default()).await.map(drop)
     }
 }
 
