@@ -169,7 +169,7 @@ impl Projects {
             record
                 .history
                 .check_release(request, &earlier, &next)
-                .map_err(|_| ServiceError::conflict(refusal))?;
+                .map_err(|_same| ServiceError::conflict(refusal))?;
         }
         let is_change =
             !current.is_same(&next) && (record.history.number() > 0 || !next.services.is_empty());
