@@ -98,6 +98,18 @@ def test_docker_volume_create(cluster):
     eventually("the volumes", cluster.volumes, {})
 
 
+def test_a_compose_service_changes_after_the_loss_of_its_home(cluster):
+    file = cluster.write("homeless", {"compose.yaml": COMPOSE_FILE}) / "compose.yaml"
+    up = ["compose", "-p", "homeless", "-f", file, "up", "-d"]
+    cluster.first.cli(*up)
+    roles, service = _declared(Volume(cluster, "homeless_data")), Service("homeless-db")
+    service.expect_on(cluster.first)
+    cluster.first.power_off()
+    service.expect_on(roles.replica)
+    roles.spare.cli(*up, "--force-recreate")
+    service.expect_on(roles.replica)
+
+
 def test_docker_compose_service_with_a_port_fails_over(cluster):
     text = COMPOSE_FILE.replace("x-starling", "driver_opts")
     text = text.replace("    restart:", '    ports: ["5433:5432"]\n    restart:')

@@ -154,7 +154,11 @@ impl Projects {
             }
             Ok(current) => current,
         };
-        let current = current.unwrap_or_else(|| Definition::empty(request.home.clone()));
+        let mut current = current.unwrap_or_else(|| Definition::empty(request.home.clone()));
+        // What a job command has changed ends with its job.
+        for (name, service) in &mut current.services {
+            service.release.take_if(|_| service.is_edited && !observed.services.contains_key(name));
+        }
         let next = match purpose {
             Purpose::Up => current.after(request, &observed.services.keys().cloned().collect()),
             Purpose::Rollback(_, target) => target.restored(request, &current),

@@ -48,7 +48,7 @@ pub(crate) struct Sequencer {
     pub(crate) is_lost: bool,
     /// With its term. `None` while each node writes for itself, as the previous release does.
     pub(super) authority: Option<(Authority, u64)>,
-    /// Whether the project runs without its home, and half of the members can therefore change it.
+    /// Whether the project runs without its home or belongs to Docker Compose, and half of the members can therefore change it.
     pub(crate) is_optional: bool,
 }
 
@@ -70,7 +70,7 @@ impl Sequencer {
             core.state().nodes().partition(|(node, _)| core.is_lost(node));
         let is_optional = primary.is_none()
             && reached.len() >= lost.len()
-            && record.history.current().is_some_and(|own| !own.needs_home);
+            && record.history.current().is_none_or(|own| own.has_containers || !own.needs_home);
         Self {
             node,
             name: core.node_name(&node),

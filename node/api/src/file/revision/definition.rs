@@ -353,9 +353,15 @@ impl Definition {
     pub fn needs_home(&self) -> bool {
         let home = Some(self.home.node);
         self.services.values().map(|service| &service.spec).any(|spec| {
+            // A service follows a replicated volume, and an external one may be such.
+            let may_move = |(name, _): (&str, _)| {
+                let name = format!("{}/{name}", spec.namespace);
+                let mut all = self.prerequisites.volumes.iter();
+                all.any(|own| own.name == name && (own.external || own.replication.is_some()))
+            };
             spec.groups.iter().any(|group| {
-                group.pinned_node() == home
-                    || (group.prefers == home && !spec.asks_for_replacement())
+                let moves = spec.asks_for_replacement() || group.volumes().any(may_move);
+                group.pinned_node() == home || (group.prefers == home && !moves)
             })
         })
     }
