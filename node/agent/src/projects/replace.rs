@@ -116,7 +116,8 @@ impl Replacement<'_> {
                 None
             }
             _ => {
-                crate::jobs::stage::check_references(jobs, &spec, &Default::default()).await?;
+                let wanted = super::revisions::entrances::without_held(&self.members, &spec);
+                crate::jobs::stage::check_references(jobs, &wanted, &Default::default()).await?;
                 if let Some(old) = old {
                     preflight::check_successor(&self.projects.agent, spec.clone(), old).await?;
                 }

@@ -5,7 +5,9 @@ use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_agent::host::clock::wall_now;
 use starling_api::file::project::Condition;
-use starling_api::file::revision::{DeployedConfig, RevisionList, RevisionState, RollbackRequest};
+use starling_api::file::revision::{
+    DeployedConfig, RevisionList, RevisionState, RollbackRequest, Source,
+};
 use starling_api::times::age;
 
 use super::deployment::Deployment;
@@ -104,6 +106,26 @@ pub(super) async fn rollback(
         out.note("note: volumes, and files that are mounted in place, keep their present contents");
     }
     verdict(deployment, client, out).await.map(|()| exit)
+}
+
+/// The services that the file lacks, if a rollback has brought them back. Otherwise they are orphans.
+pub(super) async fn restored(
+    deployment: &Deployment,
+    client: &mut Client,
+) -> Result<Vec<String>, Failed> {
+    let services = deployment.view.jobs.iter().map(|job| &job.service);
+    let others = Vec::from_iter(services.filter(|name| !deployment.is_defined(name)).cloned());
+    if others.is_empty() || deployment.project.is_none() || deployment.view.summary.revision == 0 {
+        return Ok(Vec::new());
+    }
+    let list: RevisionList =
+        client.wait_for(&format!("{}/revisions", deployment.route)).await?.parse()?;
+    let last = list
+        .items
+        .iter()
+        .map(|each| &each.author.source)
+        .rfind(|source| **source != Source::Commands);
+    Ok(if matches!(last, Some(Source::Rollback { .. })) { others } else { Vec::new() })
 }
 
 pub(super) async fn deployed(

@@ -97,16 +97,16 @@ pub(super) async fn run(
     } else {
         EditArgs::default()
     };
-    // `stop` also stops the services that a rollback or another checkout has added.
+    let starts =
+        matches!(command, LifecycleCommand::Start { .. } | LifecycleCommand::Restart { .. });
+    let restored =
+        if starts { super::history::restored(deployment, client).await? } else { Vec::new() };
     let start = |action, named: &[String]| {
         let mut request = request(action, named)?;
-        let others = deployment
-            .view
-            .jobs
-            .iter()
-            .map(|job| &job.service)
-            .filter(|name| named.is_empty() && !deployment.is_defined(name));
-        request.services.get_or_insert_default().extend(others.cloned());
+        request
+            .services
+            .get_or_insert_default()
+            .extend(restored.into_iter().filter(|_| named.is_empty()));
         Ok::<_, Complaint>(request)
     };
     let (mut request, done) = match command {

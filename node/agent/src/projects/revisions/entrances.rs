@@ -36,12 +36,8 @@ impl Entrance {
     }
 }
 
-/// Refuses the ports and routes that another job has. The `replaced` members will release theirs.
-pub(in crate::projects) async fn check(
-    projects: &Projects,
-    replaced: &[Member],
-    spec: &JobSpec,
-) -> Result<(), ServiceError> {
+/// The spec without the ports and routes that these members have.
+pub(in crate::projects) fn without_held(replaced: &[Member], spec: &JobSpec) -> JobSpec {
     let jobs = replaced.iter().filter_map(|member| member.job.as_ref());
     let held = Vec::from_iter(jobs.flat_map(|job| Entrance::of(&job.spec)));
     let is_new = |number, is_udp| !held.contains(&Entrance::Port { number, is_udp });
@@ -51,6 +47,19 @@ pub(in crate::projects) async fn check(
         own.ports.retain(|port| is_new(port.host, port.udp));
         own.networking.ingress.retain(|port| is_new(port.published, port.udp));
         own.networking.routes.retain(|route| !held.contains(&Entrance::route(route)));
+    }
+    wanted
+}
+
+/// Refuses the ports and routes that another job has. The `replaced` members will release theirs.
+pub(in crate::projects) async fn check(
+    projects: &Projects,
+    replaced: &[Member],
+    spec: &JobSpec,
+) -> Result<(), ServiceError> {
+    let mut wanted = without_held(replaced, spec);
+    for task in wanted.tasks_mut() {
+        let Program::Container(own) = &mut task.run else { continue };
         // Their subnets may not exist yet.
         own.networking.addresses.clear();
     }
