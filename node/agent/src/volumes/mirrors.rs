@@ -217,8 +217,8 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
     let (mut changes, mut locals) = (manager.agent.store.changes(), BTreeMap::new());
     let (mut objects, mut added_at) =
         (manager.agent.store.watch(Interest::Everything), None::<Instant>);
+    let mut known = mirror_ids(&manager).await?;
     loop {
-        let known = mirror_ids(&manager).await?;
         let is_active = manager
             .mirrors
             .closing
@@ -232,15 +232,18 @@ pub(super) async fn run(manager: VolumeManager) -> Result<(), Gone> {
             .await;
             if is_active { Ok(()) } else { changes.changed().await.map_err(|_closed| Gone) }
         };
-        let is_added = async || Ok::<_, Gone>(!mirror_ids(&manager).await?.is_subset(&known));
         let addition = async {
-            while objects.next().await?.objects.is_empty() || !is_added().await? {}
-            Ok(())
+            while objects.next().await?.objects.is_empty()
+                || mirror_ids(&manager).await?.is_subset(&known)
+            {}
+            Ok::<_, Gone>(())
         };
         tokio::select! { ended = pause => ended?, added = addition => added? }
-        if is_added().await? {
+        let present = mirror_ids(&manager).await?;
+        if !present.is_subset(&known) {
             added_at = Some(Instant::now());
         }
+        known = present;
     }
 }
 
