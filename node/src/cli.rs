@@ -256,6 +256,12 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
     }
 }
 
+pub(crate) fn follower_main() -> ExitCode {
+    block_on(compose::follower::run())
+        .unwrap_or_else(|failed| failed.report(errors::Json::No))
+        .into()
+}
+
 async fn ask_remote(command: Command, door: Door, out: Output) -> Result<u8, Failed> {
     let mut client = Client::new(door);
     contexts::learn_members(&mut client).await?;

@@ -1,6 +1,6 @@
 //! The binary `starling`: who is being started, decided before anything else.
 //!
-//! Six programs share it: the fetcher; the keeper and the two daemons, which fork and so
+//! Seven programs share it: the fetcher; the follower; the keeper and the two daemons, which fork and so
 //! are recognised here by hand before clap, a thread or tokio exists; the agent,
 //! which runs on many threads; and the client, which runs on one.
 //!
@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         Some(word) if word == "network-daemon" => runtime::net::overlay::daemon_main,
         Some(word) if word == "mirror-daemon" => mirror::daemon_main,
         Some(word) if word == "fetcher" => return fetcher::main(),
+        Some(word) if word == "follower" => return cli::follower_main(),
         _ => return cli::main(),
     };
     let Some(dir) = args.next() else {

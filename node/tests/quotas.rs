@@ -21,8 +21,8 @@ fn a_namespace_has_names_of_its_own_and_no_more_than_its_quota() {
     assert!(told.contains("the quota of team is used up: tasks 2 of 2"), "{told}");
     let told = hosts[1].run(&["quota", "ls"]).ok();
     let rows: Vec<_> = told.lines().map(|row| row.split_whitespace().collect::<Vec<_>>()).collect();
-    assert_eq!(rows[1], ["default", "0.3", "192MiB", "0", "3"], "{told}");
-    assert_eq!(rows[2], ["team", "0.2", "128MiB/1GiB", "0", "2/2"], "{told}");
+    assert_eq!(rows[1], ["default", "0.3", "192MiB", "0", "3", "0", "0B"], "{told}");
+    assert_eq!(rows[2], ["team", "0.2", "128MiB/1GiB", "0", "2/2", "0", "0B"], "{told}");
     // It is listed nowhere as a job, and what it leaves is taken once there is more.
     assert_eq!(hosts[0].run(&["-q", "jobs"]).ok().lines().count(), 2);
     hosts[1].run(&["quota", "rm", "team"]).ok();

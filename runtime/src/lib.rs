@@ -69,6 +69,7 @@ mod session;
 mod sha256;
 mod shipped;
 mod spare;
+pub mod ssh;
 mod storage;
 mod supervisor;
 mod support;
@@ -105,6 +106,7 @@ pub use plan::{
     PlanFlaw, Problem, Source, Special, Step, Tree, plan, vet,
 };
 pub use pressure::TaskGroup;
+pub use proc::boot_name;
 pub use queued_log::QueuedLog;
 pub use record::RecordError;
 pub use refusal::{ControlError, LaunchError, RemoveError};
@@ -113,7 +115,7 @@ pub use session::{
 };
 pub use storage::{DiffFormat, Layer};
 pub use support::Support;
-pub use sys::{map_large_allocations, share_heaps, trim_heaps, use_builtin_nss};
+pub use sys::{map_large_allocations, share_heaps, trim_heaps, use_builtin_nss, write_back};
 
 /// The formats of the files that this build writes.
 pub const FORMATS: [(&str, u32); 3] = [

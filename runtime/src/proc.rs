@@ -161,6 +161,11 @@ pub(crate) fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
+/// Changes when the host reboots, also if it is a container that shares its kernel.
+pub fn boot_name() -> io::Result<String> {
+    Ok(format!("{} {}", boot_id()?, ProcessMark::of(Pid::INIT)?.start))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

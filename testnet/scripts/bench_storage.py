@@ -1,7 +1,8 @@
 """Measure replicated volumes and backups, each beside its baseline. Use a release build.
 
 Each part gets a new cluster of three hosts. The hosts share this machine's cores and disk, so two
-copies compete for one disk, and the link has no latency.
+copies compete for one disk, and the link has no latency. `--layout` changes that for `io` and
+`pgbench`.
 """
 
 import json
@@ -9,13 +10,13 @@ import os
 import random
 import re
 import shutil
-import statistics
 import threading
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from typing import TypeVar
@@ -41,13 +42,15 @@ from .common.hosts import Host, HostKind, power_off_together
 from .hardware import Hardware
 from .replication.disks import bytes_read, copies_hung
 from .replication.steps import QUICK_REBUILD, Service, Volume
+from .storage.bench import PGBENCH_SCALE, io, pgbench, threads
+from .storage.layouts import LAYOUTS, ONE_DISK
+from .updates.bench import checkpoints
 from .volumes.steps import RUN, expect_running, start_service
 
 T = TypeVar("T")
 
 MAX_FAILOVER_SECONDS = 20
 MAX_STALL_SECONDS = 5
-MIN_PGBENCH_RATIO = 0.6
 MAX_RESYNC_RATIO = 2
 MAX_COPY_MEBIBYTES = 32
 MAX_RECOVERY_MEBIBYTES = 256
@@ -58,10 +61,6 @@ MAX_IDLE_RATIO = 2
 MAX_RESTIC_RATIO = 1.5
 MAX_EXTRA_SPACE = 0.05
 
-ROUNDS = 3
-PGBENCH_SECONDS = 4
-# With fewer branches than clients, pgbench measures lock waits.
-PGBENCH_SCALE = 8
 SMALL_MEBIBYTES = 128
 CHANGED_BYTES = 16 * MIB
 PAGE_BYTES = 8192
@@ -83,7 +82,21 @@ COUNT_MIRROR_TRAFFIC = """table bridge mirror {
 
 
 def main() -> int:
-    every = (failover, stall, hung, pgbench, rebuild, resync, recovery, memory, idle, backup)
+    speed = (io, pgbench)
+    every = (
+        failover,
+        stall,
+        hung,
+        *speed,
+        checkpoints,
+        rebuild,
+        resync,
+        recovery,
+        memory,
+        threads,
+        idle,
+        backup,
+    )
     parts = {part.__name__: part for part in every}
     parser = argument_parser("bench storage", __doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(parts)}")
@@ -92,7 +105,7 @@ def main() -> int:
         type=int,
         default=1024,
         metavar="MIB",
-        help="data for hung, pgbench, rebuild, recovery, memory and backup (default: 1024)",
+        help="data for the parts that fill a volume (default: 1024)",
     )
     parser.add_argument(
         "--volume-size",
@@ -100,17 +113,33 @@ def main() -> int:
         metavar="MIB",
         help="size of the replicated volume with that data (default: enough for it)",
     )
+    parser.add_argument(
+        "--layout",
+        action="append",
+        choices=LAYOUTS,
+        dest="layouts",
+        help="for io and pgbench: both copies on one disk, the replica in memory, or one disk and "
+        "1 ms more for each round trip; can be repeated (default: all; targets apply to the first)",
+    )
+    parser.add_argument(
+        "--fixed",
+        action="store_true",
+        help="run io and pgbench on a volume with a size instead of a project's elastic volume",
+    )
+    parser.add_argument(
+        "--volumes", type=int, default=30, metavar="N", help="primaries for threads (default: 30)"
+    )
     args = parser.parse_args()
     if unknown := [name for name in args.parts if name not in parts]:
         parser.error(f"no part {unknown[0]!r}; choose from {', '.join(parts)}")
-    if args.size < 1:
-        parser.error("--size must be at least 1")
+    if min(args.size, args.volumes) < 1:
+        parser.error("--size and --volumes must be at least 1")
     needed = args.size * 11 // 10 + DATABASE_MEBIBYTES
     if args.volume_size is None:
         args.volume_size = needed
     elif args.volume_size < needed:
         parser.error(f"--volume-size must be at least {needed} for this --size")
-    apt_install("restic")
+    apt_install("busybox-static", "fio", "restic")
     image_archive("postgres")
 
     report = Report()
@@ -118,9 +147,12 @@ def main() -> int:
     disk_bytes = (max(4 * args.size, args.volume_size * 5 // 4) + 4096) * MIB
     for name in args.parts or parts:
         first: HostKind = Hardware() if name == "hung" else Host
-        setup = Setup(hosts=(first, Host, Host), disk_bytes=disk_bytes, prepare=load_busybox)
-        with start_cluster(args.starling, setup) as cluster:
-            parts[name](cluster, report, args)
+        setups = {ONE_DISK: Setup(hosts=(first, Host, Host), prepare=load_busybox)}
+        if parts[name] in speed:
+            setups = {layout: LAYOUTS[layout] for layout in args.layouts or LAYOUTS}
+        for layout, setup in setups.items():
+            with start_cluster(args.starling, replace(setup, disk_bytes=disk_bytes)) as cluster:
+                parts[name](cluster, report, Namespace(**vars(args), layout=layout))
     return report.finish()
 
 
@@ -189,38 +221,6 @@ def hung(cluster: Cluster, report: Report, args: Namespace) -> None:
         seconds = timed(lambda: wait_until("a commit", writable, 120, interval=0.2))
     with report.test(f"PostgreSQL is writable {seconds:.1f} s after its disk hangs"):
         at_most(seconds, MAX_HUNG_SECONDS)
-
-
-def pgbench(cluster: Cluster, report: Report, args: Namespace) -> None:
-    """Alternate between two databases on one host, and compare their median rates."""
-    n1 = cluster.first
-    for host in cluster.hosts:
-        host.load("postgres")
-    n1.cli("volume", "create", "plain", "--node", n1.name)
-    create_replicated(cluster, "replicated", args.volume_size)
-    names = ("plain", "replicated")
-
-    def bench(name: str, *flags: str) -> str:
-        return n1.cli("exec", "-u", "postgres", name, "pgbench", *flags, timeout=TIMEOUT).stdout
-
-    def rate(name: str, clients: int) -> float:
-        output = bench(name, f"--client={clients}", f"--time={PGBENCH_SECONDS}", "--no-vacuum")
-        # A dropped replica would flatter the result.
-        expect("copies in sync", cluster.volumes()["replicated"]["replication"]["healthy"], True)
-        return float(re.findall(r"tps = ([\d.]+)", output)[0])
-
-    for name in names:
-        start_postgres(cluster, name)
-        bench(name, "--initialize", f"--scale={PGBENCH_SCALE}")
-        sql(n1, name, "checkpoint")
-    write_data(Volume(cluster, "replicated").files(n1), args.size)
-    for clients in (1, 8):
-        rounds = [[rate(name, clients) for name in names] for _round in range(ROUNDS)]
-        plain, replicated = map(statistics.median, zip(*rounds, strict=True))
-        print(f"pgbench -c {clients}: plain {plain:.0f} tps, replicated {replicated:.0f} tps")
-        with report.test(f"pgbench -c {clients} reaches {replicated / plain:.2f} of a directory"):
-            if replicated / plain < MIN_PGBENCH_RATIO:
-                raise Failure(f"the target is at least {MIN_PGBENCH_RATIO}")
 
 
 def rebuild(cluster: Cluster, report: Report, args: Namespace) -> None:

@@ -1,10 +1,11 @@
 """Tests the .deb on a freshly booted Debian with systemd, cgroup v2 and Docker, in QEMU.
 
 Each scenario gets a new guest. In `applications`, nginx and PostgreSQL must survive a restart of
-the unit and return after a reboot; their clients run outside the guest. `mirror` tests a
-replicated volume, `pressure` a memory leak and a process flood, `shares` NFS and SMB volumes,
-`tunnel` the kernel's WireGuard, and `upgrade` `starling upgrade`. `arm64` runs only when named: an
-arm64 guest without Docker joins two x86-64 nodes, and runs the runtime and escape tests.
+the unit and return after a reboot; their clients run outside the guest. `maintenance` tests
+`node reboot` and a shutdown of all nodes, `mirror` a replicated volume, `pressure` a memory leak
+and a process flood, `shares` NFS and SMB volumes, `tunnel` the kernel's WireGuard, and `upgrade`
+`starling upgrade`. `arm64` runs only when named: an arm64 guest without Docker joins two x86-64
+nodes, and runs the runtime and escape tests.
 """
 
 import argparse
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from . import host_mirror, host_pressure, host_shares, host_tunnel, host_upgrade
+from . import host_maintenance, host_mirror, host_pressure, host_shares, host_tunnel, host_upgrade
 from .arm64 import scenario as arm64
 from .common import (
     Failure,
@@ -33,7 +34,7 @@ from .deb import package
 from .host_guest import OUTSIDE_PAGE, OUTSIDE_SERVER, Guest
 from .host_unit import BUSYBOX, RUN, START_TIMEOUT, UNIT, Scenario, Step, agent_pid, restart_agent
 
-SCENARIOS = ["applications", "mirror", "pressure", "shares", "tunnel", "upgrade"]
+SCENARIOS = ["applications", "maintenance", "mirror", "pressure", "shares", "tunnel", "upgrade"]
 IMAGES = ["nginx", "postgres"]
 NGINX_PORT = 8080
 POSTGRES_PORT = 5432
@@ -135,6 +136,8 @@ def parse_arguments() -> argparse.Namespace:
 
 def prepare(name: str, firewalls: list[str]) -> Scenario:
     """Install what the scenario needs on this machine, and return it."""
+    if name == "maintenance":
+        return host_maintenance.scenario()
     if name == "mirror":
         return host_mirror.scenario()
     if name == "pressure":

@@ -106,8 +106,9 @@ def join_peer(guest: Guest) -> None:
 
 def start_writer(guest: Guest) -> None:
     guest.run(f"starling volume create ledger --copies 2 --size {SIZE}M --node guest")
+    # An emulated peer may take longer than the 2 s that a replicated acknowledgement waits.
     guest.run(
-        f"{RUN} -d --restart always --name writer {ON_VOLUME} -v acks:/acks "
+        f"{RUN} --ack local -d --restart always --name writer {ON_VOLUME} -v acks:/acks "
         f"{BUSYBOX} sh -ec {shlex.quote(WRITER)}"
     )
     check_volume(guest)
@@ -150,12 +151,19 @@ def grow(guest: Guest) -> None:
 
 
 def reboot(guest: Guest, before: str = ":") -> None:
+    with expect_clean_shutdown(guest):
+        guest.reboot(f"{before}; systemctl reboot")
+        # The task must return before any `starling` command has run.
+        wait_until("the writer", lambda: writer_pid(guest), START_TIMEOUT, interval=2)
+        check_volume(guest)
+
+
+@contextmanager
+def expect_clean_shutdown(guest: Guest) -> Iterator[None]:
+    """Check that neither systemd nor the kernel reports trouble during the block."""
     start = guest.console.stat().st_size
     cursor = guest.output("journalctl -n 1 -o json | jq -r .__CURSOR")
-    guest.reboot(f"{before}; systemctl reboot")
-    # The task must return before any `starling` command has run.
-    wait_until("the writer", lambda: writer_pid(guest), START_TIMEOUT, interval=2)
-    check_volume(guest)
+    yield
     log = guest.console.read_bytes()[start:].decode(errors="replace")
     log += guest.output(f"journalctl --after-cursor '{cursor}'")
     expect("messages", matching_lines(f"{SHUTDOWN_TROUBLE}|{KERNEL_TROUBLE}", log), [])

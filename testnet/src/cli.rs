@@ -205,6 +205,12 @@ pub(crate) enum Command {
     /// Test replicated volumes on hosts that lose power
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet replication failover")]
     Replication(Script),
+    /// Test the space, repair, limits and placement of replicated volumes
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet storage spread")]
+    Storage(Script),
+    /// Test checkpoints, rollbacks of data, guarded updates and unattended ones
+    #[command(disable_help_flag = true, after_help = "Example:\n  testnet updates django")]
+    Updates(Script),
     /// Test that no command of any front end loses data
     #[command(disable_help_flag = true, after_help = "Example:\n  testnet data prune")]
     Data(Script),

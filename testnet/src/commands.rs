@@ -104,6 +104,8 @@ pub(crate) fn dispatch(dir: &Path, command: &Command) -> Result<Report, Complain
         Command::Host(args) => script::run("host", args),
         Command::Openapi(args) => script::run("openapi", args),
         Command::Replication(args) => script::run("replication", args),
+        Command::Storage(args) => script::run("storage", args),
+        Command::Updates(args) => script::run("updates", args),
         Command::ChaosMirror(args) => script::run("replication.chaos", args),
         Command::Degraded(args) => script::run("degraded", args),
         Command::Backups(args) => script::run("backups", args),

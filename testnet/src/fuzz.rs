@@ -73,6 +73,10 @@ pub enum Kind {
     MirrorFrame,
     /// A record of a mirror's write-intent log.
     MirrorIntent,
+    /// The header of a volume's checkpoint.
+    MirrorCheckpoint,
+    /// A request of the kernel to the mirror daemon.
+    FuseRequest,
     /// A JSON job request.
     JobRequest,
     /// A TOML or JSON job file.
@@ -165,6 +169,8 @@ impl Input {
             Kind::Edits,
             Kind::MirrorFrame,
             Kind::MirrorIntent,
+            Kind::MirrorCheckpoint,
+            Kind::FuseRequest,
             Kind::JobRequest,
             Kind::JobFile,
             Kind::Submission,
@@ -214,6 +220,8 @@ impl Kind {
             Self::Edits => "edits",
             Self::MirrorFrame => "mirror-frame",
             Self::MirrorIntent => "mirror-intent",
+            Self::MirrorCheckpoint => "mirror-checkpoint",
+            Self::FuseRequest => "fuse-request",
             Self::JobRequest => "job-request",
             Self::JobFile => "job-file",
             Self::Submission => "submission",
@@ -271,6 +279,8 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::Edits => parsers::frame(bytes, runtime::volume::edits::reencode_list),
         Kind::MirrorFrame => parsers::frame(bytes, mirror::reencode_frame),
         Kind::MirrorIntent => parsers::frame(bytes, mirror::reencode_intent),
+        Kind::MirrorCheckpoint => parsers::frame(bytes, mirror::reencode_checkpoint),
+        Kind::FuseRequest => parsers::frame(bytes, mirror::check_fuse_request),
         Kind::SshAddress => parsers::remote::ssh_address(&String::from_utf8_lossy(bytes)),
         Kind::Release => parsers::remote::manifest(bytes),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),

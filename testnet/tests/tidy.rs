@@ -241,7 +241,7 @@ const AGENT_LAYERS: [&[&str]; 16] = [
     &["network", "volumes"],
     &["jobs", "tasks"],
     &["containers", "frameworks", "kubernetes"],
-    &["backups", "projects", "upgrades"],
+    &["backups", "maintenance", "projects", "upgrades"],
     &["monitoring"],
     &["service"],
     &["event_loop", "lib"],

@@ -30,5 +30,5 @@ pub use membership::{description, duplicate_key as twin, grant, invite, removal,
 pub use protocol::{advert, bulletin, condition, indices, lease, market, wire, witnesses as panel};
 pub use replica::{
     bid_round as round, checkpoint, disk_space as room, fact, intent, log, mirror, object, origin,
-    outcomes as endings, overlay, settings, state, upgrade, volume,
+    outcomes as endings, overlay, reboot, settings, state, upgrade, volume,
 };

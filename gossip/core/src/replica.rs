@@ -13,6 +13,7 @@ pub mod object;
 pub mod origin;
 pub mod outcomes;
 pub mod overlay;
+pub mod reboot;
 pub mod settings;
 pub mod state;
 pub mod upgrade;

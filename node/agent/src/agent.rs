@@ -61,6 +61,7 @@ pub(crate) struct Facts {
     pub(crate) commit: &'static str,
     pub(crate) release_keys: Vec<String>,
     pub(crate) runs_containers: bool,
+    pub(crate) allows_reboot: bool,
     /// This node.
     pub(crate) node: NodeId,
     /// Its private key, which decrypts secrets.

@@ -79,6 +79,8 @@ pub struct Options {
     pub trust_jobs: bool,
     /// Keep no copies of replicated volumes.
     pub witness: bool,
+    /// Let `node reboot` reboot this host.
+    pub allow_reboot: bool,
     /// The minisign public keys whose releases this node runs.
     pub release_keys: Vec<String>,
     /// Look for members on this network by multicast DNS.
@@ -350,6 +352,7 @@ async fn start_behind(
         node,
         release_keys: options.release_keys.clone(),
         runs_containers,
+        allows_reboot: options.allow_reboot,
         key,
         name: options.name.clone(),
         data: options.data.clone(),
@@ -475,6 +478,8 @@ pub struct Frontend {
     pub serve_executors: fn(&Service, tokio::net::TcpListener),
     /// Starts serving the Kubernetes API to pods, with this PEM certificate and key.
     pub serve_pods: fn(&Service, tokio::net::TcpListener, &str),
+    /// Starts serving the `/v1` API to one caller, and returns at once.
+    pub serve_api: fn(&Service, tokio::net::UnixListener, crate::access::Principal),
     /// Starts serving the Docker Engine API to one caller, and returns at once.
     pub serve_docker: fn(&Service, tokio::net::UnixListener, crate::access::Principal),
 }

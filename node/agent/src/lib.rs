@@ -14,6 +14,7 @@ pub mod host;
 pub mod images;
 mod jobs;
 pub mod kubernetes;
+mod maintenance;
 mod monitoring;
 mod network;
 mod objects;

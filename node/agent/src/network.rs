@@ -232,6 +232,8 @@ fn faults(node: &str, status: &Status) -> impl Iterator<Item = Condition> {
 pub(crate) fn routes() -> Router<NetworkManager> {
     Router::new()
         .route("/v1/local/network/withdraw", post(withdrawal::local))
+        .route(withdrawal::holds::PATH, post(withdrawal::holds::local))
+        .route(withdrawal::holds::PROBE_PATH, post(withdrawal::holds::probed))
         .route(idle_tunnels::PATH, axum::routing::get(idle_tunnels::local))
         .route(floating::PROBE_PATH, post(floating::probe))
 }

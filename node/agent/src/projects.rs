@@ -156,6 +156,7 @@ impl Projects {
                     layout: project.layout(reader),
                     checkouts: Some(project.checkouts(reader)),
                     hostnames: project.record(reader).hostnames.clone(),
+                    follow: project.record(reader).follow.clone(),
                 }
             })
             .await?)

@@ -20,6 +20,7 @@ mod watchers;
 
 use std::sync::Arc;
 
+use gossip_core::id::NodeId;
 use starling_core::Core;
 use starling_core::effect::{Ack, Ask, Now, Reply};
 use starling_core::worker::frameworks::protocol::FrameworkInput;
@@ -57,8 +58,11 @@ pub(crate) enum Question {
     /// What the network daemon found, for this node's card.
     Overlay(Box<gossip_core::overlay::OverlayReport>),
     /// Go down.
-    Down(How, oneshot::Sender<()>),
+    Down(How, Exited),
 }
+
+/// Tells that the agent has gone down, and which other members still had tasks then.
+pub(crate) type Exited = oneshot::Sender<Vec<NodeId>>;
 
 /// How an agent goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +71,8 @@ pub(crate) enum How {
     TasksStay,
     /// Its tasks are stopped first; what is still wanted runs elsewhere.
     TasksStop,
+    /// The same, and it exits only once the other members have stopped theirs.
+    ClusterStops,
 }
 
 #[derive(Clone, Debug)]
@@ -147,7 +153,7 @@ impl Store {
     }
 
     /// Ends the agent; answered when everything is done.
-    pub(crate) async fn down(&self, how: How) -> Result<(), Gone> {
+    pub(crate) async fn down(&self, how: How) -> Result<Vec<NodeId>, Gone> {
         let (done, wait) = oneshot::channel();
         self.questions.send(Question::Down(how, done)).await.map_err(|_closed| Gone)?;
         wait.await.map_err(|_dropped| Gone)

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 pub(crate) mod collector;
 mod fetch;
+pub(crate) mod follower;
 pub(crate) mod health;
 pub(crate) mod inside;
 pub(crate) mod machine;
@@ -12,6 +13,7 @@ pub(crate) mod provided;
 pub(crate) mod remains;
 pub(crate) mod sandbox;
 pub(crate) mod shares;
+pub(crate) mod stop_order;
 pub(crate) mod tmpfs_volumes;
 
 use std::net::SocketAddr;
@@ -90,6 +92,7 @@ impl Launcher {
 /// A socket that was opened for tasks, and that a front end must serve.
 #[derive(Debug)]
 pub(crate) enum Listener {
+    Api(UnixListener, Principal),
     Docker(UnixListener, Principal),
     Executors(TcpListener),
     /// With its certificate and key, as PEM.

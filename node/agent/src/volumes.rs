@@ -7,7 +7,6 @@
 mod commands;
 pub(crate) mod directories;
 pub(crate) mod fill;
-mod growth;
 mod holder;
 mod housekeeping;
 mod identity;
@@ -32,6 +31,8 @@ use starling_core::effect::{Ack, Ask, Reply, VolumeChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::holder::routes;
+pub(crate) use self::mirrors::Primary;
+pub(crate) use self::mirrors::elastic::is_supported as supports_elastic;
 use crate::agent::Agent;
 use crate::error::{ErrorKind, ServiceError, refusal};
 use crate::images::ImageManager;
@@ -75,10 +76,13 @@ pub(crate) fn start(manager: &VolumeManager) {
     manager.agent.tasks.spawn(directories::run(manager.clone()));
     manager.agent.tasks.spawn(housekeeping::run(manager.clone()));
     manager.agent.tasks.spawn(transfer::run(manager.clone()));
-    manager
-        .agent
-        .tasks
-        .spawn(manager.agent.stop.clone().run_until_cancelled_owned(growth::run(manager.clone())));
+    manager.agent.tasks.spawn(
+        manager
+            .agent
+            .stop
+            .clone()
+            .run_until_cancelled_owned(mirrors::elastic::run(manager.clone())),
+    );
     manager
         .agent
         .tasks

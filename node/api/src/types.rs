@@ -5,6 +5,7 @@
 //! with one `Failure`, whatever the route.
 
 pub mod impact;
+pub mod maintenance;
 pub mod monitoring;
 pub mod settings;
 pub mod upgrade;

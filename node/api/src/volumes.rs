@@ -1,6 +1,7 @@
 //! Requests and replies for volumes.
 
 pub mod backups;
+pub mod checkpoints;
 pub mod replication;
 
 use gossip_core::slot::check_name;

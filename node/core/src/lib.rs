@@ -27,7 +27,7 @@ pub mod worker;
 
 pub use crate::cluster::{liveness, verdicts};
 pub use crate::core::Core;
-pub use crate::policy::once::is_deciding;
+pub use crate::policy::once::Sides;
 pub use crate::policy::promise;
 pub use crate::scheduler::tender;
 pub use crate::worker::{allocation, bidder, gpus, health, ledger, stock};

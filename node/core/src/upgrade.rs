@@ -56,6 +56,39 @@ pub fn objection(core: &Core, upgrade: Option<&Upgrade>, node: &NodeId) -> Optio
     order.obstacle(node)
 }
 
+/// The newest report of each replicated volume, by its name.
+pub fn volume_reports(core: &Core) -> BTreeMap<String, MirrorCopy> {
+    let volume = |mirror: &Mirror| {
+        let key = directory(mirror.id);
+        let copies = core.state().nodes().filter_map(|(_, card)| card.volumes.get(&key));
+        let newest = copies.chain(core.volume_copies().get(&key)).max_by_key(|copy| copy.epoch)?;
+        Some((reference(&mirror.namespace, &mirror.name), *newest.mirror.clone()?))
+    };
+    core.state().mirrors().filter_map(volume).collect()
+}
+
+/// Why a volume cannot do without the node now.
+pub fn volume_risk(
+    volumes: &BTreeMap<String, MirrorCopy>,
+    node: &NodeId,
+    is_reachable: impl Fn(&NodeId) -> bool,
+) -> Option<String> {
+    volumes.iter().find_map(|(name, volume)| {
+        volume.holders.get(node).or(volume.voters.get(node))?;
+        let remains = |other: &NodeId| {
+            other != node && volume.connected.contains(other) && is_reachable(other)
+        };
+        let risk = if !volume.primary.is_some_and(|primary| is_reachable(&primary)) {
+            "has no reachable primary"
+        } else if volume.voters.len() > 2 && !volume.has_majority(remains) {
+            "would lose its majority"
+        } else {
+            (!volume.in_sync.iter().any(remains)).then_some("has no other copy in sync")?
+        };
+        Some(format!("volume {name} {risk}"))
+    })
+}
+
 impl Order {
     pub fn of(core: &Core, &Upgrade { attempt, is_forced, .. }: &Upgrade) -> Self {
         let member = |(node, card): (&NodeId, &NodeCard)| {
@@ -76,16 +109,9 @@ impl Order {
                 },
             )
         };
-        let volume = |mirror: &Mirror| {
-            let key = directory(mirror.id);
-            let copies = core.state().nodes().filter_map(|(_, card)| card.volumes.get(&key));
-            let newest =
-                copies.chain(core.volume_copies().get(&key)).max_by_key(|copy| copy.epoch)?;
-            Some((reference(&mirror.namespace, &mirror.name), *newest.mirror.clone()?))
-        };
         Self {
             members: core.state().nodes().map(member).collect(),
-            volumes: core.state().mirrors().filter_map(volume).collect(),
+            volumes: volume_reports(core),
             is_forced,
         }
     }
@@ -123,27 +149,9 @@ impl Order {
             return Some("its trial needs another reachable node".to_owned());
         }
         others().find_map(waits_for).or_else(|| {
-            self.volumes.iter().find_map(|(name, volume)| {
-                Some(format!("volume {name} {}", self.risk(volume, node)?))
-            })
+            let is_reachable = |node: &NodeId| self.is_reachable(node);
+            volume_risk(&self.volumes, node, is_reachable).filter(|_| !self.is_forced)
         })
-    }
-
-    fn risk(&self, volume: &MirrorCopy, node: &NodeId) -> Option<&'static str> {
-        volume.holders.get(node).or(volume.voters.get(node)).filter(|_| !self.is_forced)?;
-        let remains = |other: &&NodeId| {
-            *other != node && volume.connected.contains(other) && self.is_reachable(other)
-        };
-        if !volume.primary.is_some_and(|primary| self.is_reachable(&primary)) {
-            Some("has no reachable primary")
-        } else if volume.voters.len() > 2
-            && 2 * volume.voters.iter().filter(remains).count() <= volume.voters.len()
-        {
-            Some("would lose its majority")
-        } else {
-            (volume.in_sync.iter().filter(remains).count() == 0)
-                .then_some("has no other copy in sync")
-        }
     }
 
     /// Primaries and the holders of floating addresses go last.

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, mpsc};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use crate::store::{create_directory, or_absent};
@@ -25,20 +25,7 @@ impl Snapshot {
 
     /// Sends what the volume's tasks have written to its image. Fails with `TimedOut` at the deadline.
     pub fn write_back(&self, deadline: Instant) -> io::Result<()> {
-        let (store, id) = (self.client.store.clone(), self.id);
-        if !mounts::is_mounted(&store, id) {
-            return Ok(());
-        }
-        let (sender, result) = mpsc::sync_channel(1);
-        std::thread::spawn(move || sender.send(mounts::write_back(&store, id)));
-        result.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(
-            |_late| {
-                io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "its writes are waiting for a disk or a replica",
-                )
-            },
-        )?
+        mounts::write_back_by(&self.client.store, self.id, deadline)
     }
 
     /// Takes the snapshot, in place of any earlier one.
@@ -49,11 +36,15 @@ impl Snapshot {
         Ok(())
     }
 
+    /// The file that stands for its blocks. Writes change only the snapshot.
+    pub(crate) fn device(&self) -> io::Result<PathBuf> {
+        Ok(locked(&self.device).clone().ok_or(io::ErrorKind::NotFound)?)
+    }
+
     /// Returns the directory with the volume's files.
     pub fn mount(&self) -> io::Result<File> {
-        let device = locked(&self.device).clone().ok_or(io::ErrorKind::NotFound)?;
         let point = mount_point(&self.client.store, self.id);
-        mounts::attach(&device, &point, true)?;
+        mounts::attach(&self.device()?, &point, true)?;
         File::open(point.join("data"))
     }
 

@@ -10,10 +10,24 @@ use std::time::Duration;
 
 use crate::control::Request;
 use crate::frames::{encode, read_value, write_value};
-use crate::{Config, Plan, Presence, Status, Store};
+use crate::{CheckpointStatus, Config, NewCheckpoint, Plan, Presence, Rollback, Status, Store};
 
 /// The daemon may be waiting for its disk.
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
+/// What programs need to reach a server outside the cluster.
+pub const INHERITED: [&str; 11] = [
+    "PATH",
+    "HOME",
+    "TMPDIR",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
 pub(crate) const LOG: &str = "daemon.log";
 
 #[derive(Clone, Debug)]
@@ -59,6 +73,30 @@ impl Client {
         self.call(&Request::CheckSnapshot(id)).map(drop)
     }
 
+    pub(crate) fn commit_snapshot(&self, id: u64) -> io::Result<()> {
+        self.call(&Request::CommitSnapshot(id)).map(drop)
+    }
+
+    pub fn checkpoints(&self, id: u64) -> io::Result<Vec<CheckpointStatus>> {
+        // After a start, a copy that is not open yet must not seem to have none.
+        let status = self.call(&Request::Status)?.volumes.remove(&id);
+        let status = status.filter(|own| own.size.is_some());
+        Ok(status.ok_or_else(|| io::Error::other("its copy is not open"))?.checkpoints)
+    }
+
+    pub fn add_checkpoint(&self, id: u64, new: NewCheckpoint) -> io::Result<()> {
+        self.call(&Request::Checkpoint(id, new)).map(drop)
+    }
+
+    pub fn remove_checkpoint(&self, id: u64, checkpoint: u64) -> io::Result<()> {
+        self.call(&Request::RemoveCheckpoint(id, checkpoint)).map(drop)
+    }
+
+    /// The volume must not be mounted. The inner error is final, and has changed nothing.
+    pub fn roll_back(&self, id: u64, rollback: Rollback) -> io::Result<Result<(), String>> {
+        self.call(&Request::RollBack(id, rollback)).map(|status| status.refusal.map_or(Ok(()), Err))
+    }
+
     pub fn promote(&self, id: u64) -> io::Result<Status> {
         self.call(&Request::Promote(id))
     }
@@ -85,7 +123,8 @@ impl Client {
 
     fn call(&self, request: &Request) -> io::Result<Status> {
         let mut stream = self.store.with_socket(UnixStream::connect)?;
-        stream.set_read_timeout(Some(REPLY_WITHIN))?;
+        let is_long = matches!(request, Request::RollBack(..));
+        stream.set_read_timeout((!is_long).then_some(REPLY_WITHIN))?;
         stream.set_write_timeout(Some(REPLY_WITHIN))?;
         write_value(&mut stream, request)?;
         read_value::<Result<Status, String>>(&mut stream)?.map_err(io::Error::other)
@@ -101,6 +140,7 @@ impl Client {
             .arg("mirror-daemon")
             .arg(self.store.runtime())
             .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| INHERITED.iter().any(|own| name == own)))
             .current_dir("/");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
         child.stdin.take().map(|mut stdin| stdin.write_all(&encode(&self.config)?)).transpose()?;

@@ -35,6 +35,8 @@ pub struct Plan {
     pub volumes: BTreeMap<u64, VolumePlan>,
     /// A volume that is merely absent from the plan is never deleted.
     pub deleted: BTreeSet<u64>,
+    #[serde(default)]
+    pub tiebreaker: Option<crate::tiebreaker::Settings>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +47,56 @@ pub struct VolumePlan {
     /// The main processes of the tasks that use it here, as far as the agent knows them.
     #[serde(default)]
     pub tasks: BTreeSet<i32>,
+    /// Set for an elastic volume, whose copies are sparse.
+    #[serde(default)]
+    pub usage: Option<Usage>,
+    /// The name of the loop device from which an elastic volume is mounted here.
+    #[serde(default)]
+    pub device: Option<String>,
+}
+
+/// The space of an elastic volume's file system, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// What each copy's disk must provide for all that it has allocated.
+    pub needed: u64,
+    /// What it could still allocate on an endless disk.
+    pub free: u64,
+    /// The most that its namespace's quota lets it need.
+    pub allowed: Option<u64>,
+}
+
+/// What all copies of a checkpoint have in common. Times are seconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointLabel {
+    pub id: u64,
+    pub name: String,
+    /// Whether a project has made it for one of its revisions.
+    pub is_automatic: bool,
+    pub created_s: u64,
+    pub expires_s: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NewCheckpoint {
+    pub label: CheckpointLabel,
+    /// If it is set, each copy first removes its other automatic checkpoints.
+    pub keeps: Option<BTreeSet<u64>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CheckpointStatus {
+    pub label: CheckpointLabel,
+    /// What it takes on the disk.
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollback {
+    /// The checkpoint to return to.
+    pub to: u64,
+    /// A checkpoint that must survive it.
+    pub keeps: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,6 +108,13 @@ pub(crate) enum Request {
     Snapshot(u64, String),
     /// Fails unless that snapshot is intact.
     CheckSnapshot(u64),
+    /// Gives the volume what was written to that snapshot.
+    CommitSnapshot(u64),
+    Status,
+    Checkpoint(u64, NewCheckpoint),
+    RemoveCheckpoint(u64, u64),
+    /// The reply's `refusal` is set if it cannot succeed, and has changed nothing.
+    RollBack(u64, Rollback),
     Promote(u64),
     /// Deletes a diverged copy.
     Discard(u64),
@@ -72,6 +131,8 @@ pub struct Status {
     pub listen: SocketAddr,
     pub commit: String,
     pub volumes: BTreeMap<u64, VolumeStatus>,
+    #[serde(default)]
+    pub(crate) refusal: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -91,9 +152,16 @@ pub struct VolumeStatus {
     /// Its primary is another node, which has not agreed to this node's exit.
     pub is_needed: bool,
     pub damage: gossip_core::mirror::Damage,
+    /// The copies whose disks are much slower than another's.
+    pub slow: BTreeSet<NodeId>,
+    /// The most space that the disks can give an elastic volume, and the node that has no more.
+    pub limit: Option<(u64, NodeId)>,
+    pub checkpoints: Vec<CheckpointStatus>,
     /// For how many milliseconds each peer has been silent. It lacks those that were never heard.
     pub silence: BTreeMap<NodeId, u64>,
     pub links: BTreeMap<NodeId, LinkStatus>,
+    /// Why this node cannot use the tie-breaker.
+    pub tiebreaker_error: Option<String>,
     /// Why the volume is closed for now.
     pub error: Option<String>,
 }

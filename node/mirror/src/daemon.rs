@@ -4,6 +4,9 @@
 
 mod channel;
 mod device;
+mod executor;
+pub(crate) mod fuse;
+mod limits;
 mod log;
 pub(crate) mod system;
 mod unattended;
@@ -19,6 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use self::channel::Channel;
+use self::limits::Limits;
 use self::system::{System, block_on};
 use self::unattended::Unattended;
 use crate::control::Request;
@@ -36,6 +40,7 @@ struct Daemon {
     store: Store,
     config: Config,
     node: Arc<Node>,
+    limits: Mutex<Limits>,
     unattended: Mutex<Unattended>,
 }
 
@@ -52,8 +57,10 @@ fn run(directory: &Path) -> io::Result<()> {
         return Ok(());
     }
     runtime::share_heaps();
-    // Each FUSE thread has a buffer of 16 MiB, of which it uses 512 KiB.
     runtime::map_large_allocations(4 << 20);
+    // If this process is the last in its mount namespace, its exit unmounts the volumes, which waits for
+    // their FUSE files. An open handle makes the kernel close those first.
+    let _namespace = File::open("/proc/self/ns/mnt")?;
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     // Reclaim must not wait for the writes that this process carries out. Both need CAP_SYS_RESOURCE.
     let _not_permitted = rustix::process::configure_io_flusher_behavior(true);
@@ -72,7 +79,9 @@ fn run(directory: &Path) -> io::Result<()> {
     rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
     let host = Arc::new(System::new(&store.root(), Some(config.clone()))?);
     let node = Node::start(host, config.node, store.root());
-    let daemon = Daemon { store, config, node, unattended: Unattended::new().into() };
+    let (limits, unattended) = (Mutex::default(), Unattended::new().into());
+    let daemon = Arc::new(Daemon { store, config, node, limits, unattended });
+    executor::spawn(Arc::clone(&daemon).enforce_limits());
     std::thread::scope(|scope| {
         scope.spawn(|| daemon.accept_members(&members));
         scope.spawn(|| {
@@ -99,34 +108,44 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 impl Daemon {
-    fn accept_members(&self, listener: &TcpListener) {
+    fn accept_members(self: &Arc<Self>, listener: &TcpListener) {
         let handshakes = Arc::new(());
-        std::thread::scope(|scope| {
-            for stream in listener.incoming() {
-                let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(PAUSE)) else {
-                    continue;
-                };
-                if Arc::strong_count(&handshakes) <= HANDSHAKES_MAX {
-                    let handshake = Arc::clone(&handshakes);
-                    let _refused = std::thread::Builder::new()
-                        .spawn_scoped(scope, move || self.serve_member(stream, handshake));
-                }
+        for stream in listener.incoming() {
+            let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(PAUSE)) else { continue };
+            if Arc::strong_count(&handshakes) <= HANDSHAKES_MAX {
+                let (daemon, handshake) = (Arc::clone(self), Arc::clone(&handshakes));
+                executor::spawn(async move { _ = daemon.serve_member(stream, handshake).await });
             }
-        });
+        }
     }
 
-    fn serve_member(&self, stream: TcpStream, handshake: Arc<()>) -> io::Result<()> {
+    async fn serve_member(&self, stream: TcpStream, handshake: Arc<()>) -> io::Result<()> {
         let (peer, channel) = Channel::accept(stream, &self.config, |key| self.node.identify(key))?;
-        block_on(self.node.serve(peer, channel.into(), handshake))
+        self.node.serve(peer, channel.into(), handshake).await
     }
 
-    fn serve_agent(&self, mut stream: UnixStream) -> io::Result<()> {
+    async fn enforce_limits(self: Arc<Self>) {
+        loop {
+            self.node.balanced.notified().await;
+            locked(&self.limits).enforce(&self.node);
+        }
+    }
+
+    fn serve_agent(self: &Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
         stream.set_read_timeout(Some(REQUEST_WITHIN))?;
-        let result = read_value(&mut stream).and_then(|request| block_on(self.perform(request)));
-        write_value(&mut stream, &result.map(|()| self.status()).map_err(|error| error.to_string()))
+        let (request, daemon) = (read_value::<Request>(&mut stream), Arc::clone(self));
+        let is_long = matches!(request, Ok(Request::Checkpoint(..) | Request::RollBack(..)));
+        let serve = move || {
+            let result = request.and_then(|request| block_on(daemon.perform(request)));
+            let status = result.map(|refusal| Status { refusal, ..daemon.status() });
+            write_value(&mut stream, &status.map_err(|error| error.to_string()))
+        };
+        // Plans must keep arriving meanwhile.
+        if is_long { std::thread::Builder::new().spawn(serve).map(drop) } else { serve() }
     }
 
-    async fn perform(&self, request: Request) -> io::Result<()> {
+    /// Returns the cause of a refusal.
+    async fn perform(&self, request: Request) -> io::Result<Option<String>> {
         let volume = |id| self.node.volume(id);
         match request {
             Request::Apply(plan) => self.apply(plan).await,
@@ -139,26 +158,41 @@ impl Daemon {
                 &self.store.snapshot_directory(id).join(name),
             )?,
             Request::CheckSnapshot(id) => volume(id).await?.snapshot()?.check().await?,
+            Request::CommitSnapshot(id) => volume(id).await?.commit_snapshot().await?,
+            Request::Status => {}
+            Request::Checkpoint(id, new) => volume(id).await?.add_checkpoint(new).await?,
+            Request::RemoveCheckpoint(id, own) => volume(id).await?.remove_checkpoint(own).await,
+            Request::RollBack(id, rollback) => {
+                let refusal = volume(id).await?.roll_back(rollback).await?.err();
+                return Ok(refusal.map(|error| error.to_string()));
+            }
             Request::Promote(id) => volume(id).await?.promote().await?,
             Request::Verify(id) => volume(id).await?.verify()?,
             Request::Discard(id) => self.node.discard(id).await?,
             Request::Announce(presence) => self.node.announce(presence),
             Request::Quit { hands_over } => self.quit(hands_over),
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn apply(&self, plan: Plan) {
         locked(&self.unattended).note_plan(&plan);
         self.node.apply(&plan, &self.store.ids()).await;
-        for id in plan.deleted {
-            let _tried_again = fs::remove_dir_all(self.store.directory(id));
+        for id in &plan.deleted {
+            let _tried_again = fs::remove_dir_all(self.store.directory(*id));
         }
+        // Without volumes the daemon quits next, and must not leave the spare file.
+        if locked(&self.limits).note_plan(&plan) || plan.volumes.is_empty() {
+            let _tried_again = self.node.balance().await;
+        }
+        locked(&self.limits).enforce(&self.node);
     }
 
     fn status(&self) -> Status {
         let Config { node, listen, commit, .. } = self.config.clone();
-        Status { node, listen, commit, volumes: self.node.statuses() }
+        let mut volumes = self.node.statuses();
+        locked(&self.limits).add_errors(&mut volumes);
+        Status { node, listen, commit, volumes, refusal: None }
     }
 
     fn quit(&self, hands_over: bool) -> ! {

@@ -9,11 +9,10 @@ use std::sync::Arc;
 
 use crate::Volume;
 use crate::source::{Source, repair};
-use crate::storage::blocks::{
-    BLOCK, BLOCK_BYTES, Block, REGION_BLOCKS, covering, partly_covered, split,
-};
+use crate::storage::blocks::{BLOCK, BLOCK_BYTES, Block, covering, partly_covered};
+use crate::storage::checkpoint::damaged_block;
 use crate::storage::copy::beyond_end;
-use crate::storage::snapshot::{Snapshot, damaged_block};
+use crate::storage::snapshot::Snapshot;
 
 pub trait Blocks: Send + Sync + 'static {
     fn size(&self) -> u64;
@@ -22,7 +21,8 @@ pub trait Blocks: Send + Sync + 'static {
         false
     }
 
-    fn read(&self, offset: u64, length: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
+    /// It is fastest if the buffer's address is a multiple of 4 KiB.
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> impl Future<Output = io::Result<()>> + Send;
     fn write(&self, offset: u64, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
     /// The range reads as zeros afterwards. It may be `Unsupported`.
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = io::Result<()>> + Send;
@@ -34,10 +34,10 @@ fn is_aligned(offset: u64, length: u64) -> bool {
 }
 
 /// Cuts a request's bytes out of the blocks that cover it.
-fn trim(mut bytes: Vec<u8>, offset: u64, length: usize) -> Vec<u8> {
-    bytes.drain(..bytes.len().min((offset % BLOCK) as usize));
-    bytes.truncate(length);
-    bytes
+fn trim(blocks: &[u8], offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let start = (offset % BLOCK) as usize;
+    buffer.copy_from_slice(blocks.get(start..start + buffer.len()).ok_or_else(beyond_end)?);
+    Ok(())
 }
 
 pub struct Export {
@@ -77,14 +77,22 @@ impl Blocks for Export {
         self.source.volume().summary().size
     }
 
-    async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    async fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.await_lease().await?;
-        let blocks = repair::read(&self.source, covering(offset, length)).await?;
+        let numbers = covering(offset, buffer.len());
+        if is_aligned(offset, buffer.len() as u64) {
+            let copy = self.source.volume().read_copy().await?;
+            if copy.read_intact(numbers.clone(), buffer).await {
+                drop(copy);
+                return self.await_lease().await;
+            }
+        }
+        let blocks = repair::read(&self.source, numbers).await?;
         self.await_lease().await?;
         match blocks.iter().find(|block| !block.is_intact()) {
             Some(block) => Err(damaged_block(block.number)),
             None => {
-                Ok(trim(Vec::from_iter(blocks.iter().map(Block::content)).concat(), offset, length))
+                trim(&Vec::from_iter(blocks.iter().map(Block::content)).concat(), offset, buffer)
             }
         }
     }
@@ -101,12 +109,14 @@ impl Blocks for Export {
         if !is_aligned(offset, length) {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let end = offset.saturating_add(length).min(self.size());
-        for part in split(offset / BLOCK..end / BLOCK, REGION_BLOCKS) {
+        let mut rest = offset / BLOCK..offset.saturating_add(length) / BLOCK;
+        loop {
             self.await_lease().await?;
+            let used = self.source.volume().read_copy().await?.next_used(rest.clone()).await;
+            let Some(part) = used else { return Ok(()) };
+            rest.start = part.end;
             self.source.discard(self.number, part).await?;
         }
-        Ok(())
     }
 
     async fn flush(&self) -> io::Result<()> {
@@ -145,15 +155,14 @@ impl SnapshotExport {
             Some(source) => repair::read(&source, numbers).await?,
             None => self.volume.read_copy().await?.read(numbers).await,
         };
-        self.snapshot.restore(&blocks).await
+        self.snapshot.content(blocks).await
     }
 
     async fn overwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut whole = self.whole_blocks(offset, bytes.len()).await?;
         whole[(offset % BLOCK) as usize..][..bytes.len()].copy_from_slice(bytes);
-        let _no_writer = self.volume.read_copy().await?;
         for (number, content) in (offset / BLOCK..).zip(whole.chunks(BLOCK_BYTES)) {
-            self.snapshot.save(number, content, true).await?;
+            self.snapshot.write(number, content).await?;
         }
         Ok(())
     }
@@ -161,7 +170,7 @@ impl SnapshotExport {
     /// A file system that has had an error can hide files from the backup.
     async fn or_fail<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
-            self.snapshot.fail(&error.to_string()).await;
+            self.snapshot.checkpoint.fail(&error.to_string()).await;
         }
         result
     }
@@ -169,11 +178,11 @@ impl SnapshotExport {
 
 impl Blocks for SnapshotExport {
     fn size(&self) -> u64 {
-        self.snapshot.size
+        self.snapshot.checkpoint.size()
     }
 
-    async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        Ok(trim(self.or_fail(self.whole_blocks(offset, length).await).await?, offset, length))
+    async fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        trim(&self.or_fail(self.whole_blocks(offset, buffer.len()).await).await?, offset, buffer)
     }
 
     async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -32,6 +32,9 @@ pub(crate) enum Hello {
         greeting: Greeting,
         #[serde(default)]
         protocol: Protocol,
+        /// Set if the copy is sparse, to the space that the volume's data takes.
+        #[serde(default)]
+        needed: Option<u64>,
     },
 }
 
@@ -47,11 +50,17 @@ impl Default for Protocol {
 }
 
 impl Protocol {
-    pub(crate) const CURRENT: Self = Self(2);
+    pub(crate) const CURRENT: Self = Self(3);
+    /// It knows neither sparse copies nor checkpoints.
+    const PREVIOUS: Self = Self(2);
 
-    /// Refuses a daemon from before the previous release, which has no checksums.
-    pub(crate) fn check(self) -> io::Result<()> {
-        if self.0 < Self::CURRENT.0 {
+    pub(crate) fn has_checkpoints(self) -> bool {
+        self.0 > Self::PREVIOUS.0
+    }
+
+    /// Refuses a daemon that cannot keep the copy.
+    pub(crate) fn check(self, is_sparse: bool) -> io::Result<()> {
+        if self.0 < if is_sparse { Self::CURRENT.0 } else { Self::PREVIOUS.0 } {
             return Err(invalid("a mirror daemon is too old; run `starling upgrade --daemons`"));
         }
         Ok(())
@@ -81,7 +90,7 @@ pub(crate) enum Kind {
     Alive,
     /// The number is the offset.
     Write,
-    /// With the position to store. The reply confirms the number.
+    /// With the position to store. The reply confirms the number, with the milliseconds that it took.
     Flush,
     /// Unused. Kinds are numbered by position, also in the files that `migration` reads.
     Compare,
@@ -90,7 +99,7 @@ pub(crate) enum Kind {
     /// Unused, like `Compare`.
     Seal,
     Grow,
-    /// The digests from this region on. The reply lists the regions that differ.
+    /// The digests from this region on. Without any, 512 regions are free. The reply lists those that differ.
     Digests,
     /// A region's checksums. The reply lists the blocks that the replica needs.
     Checksums,
@@ -102,9 +111,14 @@ pub(crate) enum Kind {
     Discard,
     /// With the number 1, it starts a scrub. The reply's number is 1 while one runs.
     Scrub,
+    /// For a sparse copy. The primary sends the space that the data takes, and a replica the most that it
+    /// can give. Neither is a reply.
+    Space,
+    /// With a `NewCheckpoint`. The reply comes once the replica has it, or cannot.
+    Checkpoint,
 }
 
-const KINDS: [Kind; 13] = [
+const KINDS: [Kind; 15] = [
     Kind::Alive,
     Kind::Write,
     Kind::Flush,
@@ -118,6 +132,8 @@ const KINDS: [Kind; 13] = [
     Kind::Damaged,
     Kind::Discard,
     Kind::Scrub,
+    Kind::Space,
+    Kind::Checkpoint,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,11 +148,11 @@ impl<'a> Frame<'a> {
         Self { kind, number, bytes: &[] }
     }
 
-    /// Changes of blocks wait for the next frame of another kind.
+    /// Writes wait for the next frame of another kind.
     pub(crate) async fn send(self, to: &mut dyn Output) -> io::Result<()> {
         let length = u32::try_from(self.bytes.len()).map_err(invalid)?.to_be_bytes();
         let head = [&[self.kind as u8][..], &self.number.to_be_bytes(), &length].concat();
-        to.send([&head, self.bytes], !matches!(self.kind, Kind::Write | Kind::Discard)).await
+        to.send([&head, self.bytes], self.kind != Kind::Write).await
     }
 
     /// The kind, the number and the length.

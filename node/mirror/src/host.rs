@@ -1,10 +1,10 @@
 //! All that a [`Node`](crate::Node) needs of its machine, so that a simulation can run the same code.
 //!
-//! In the daemon each task has a thread, and its disk and socket calls block that thread. A timeout
-//! therefore interrupts only the wait for another task.
+//! In the daemon, disk calls and sends block the task's thread. A timeout therefore interrupts only the
+//! wait for input or for another task.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
 use std::pin::pin;
@@ -14,6 +14,8 @@ use futures::future::{BoxFuture, Either, select};
 use gossip_core::id::NodeId;
 use mirror_core::Millis;
 
+use crate::tiebreaker::Address;
+
 pub trait Host: FileSystem {
     fn now(&self) -> Millis;
     fn unix_seconds(&self) -> u64;
@@ -22,6 +24,18 @@ pub trait Host: FileSystem {
     fn spawn(&self, task: BoxFuture<'static, ()>);
     /// The connection is authenticated and encrypted.
     fn connect(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'_, io::Result<Channel>>;
+    /// It connects when it is used, and again after a failure.
+    fn open_store(&self, address: &Address) -> Box<dyn Objects>;
+}
+
+/// One connection to the tie-breaker's store. No call waits forever.
+pub trait Objects: Send + Sync {
+    /// The store's addresses. Fails with `Unsupported` if one belongs to this machine.
+    fn locate(&self) -> BoxFuture<'_, io::Result<Vec<IpAddr>>>;
+    fn read(&self, name: String) -> BoxFuture<'_, io::Result<Option<Vec<u8>>>>;
+    /// Stores the whole object durably, or returns false if the name is taken.
+    fn create(&self, name: String, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<bool>>;
+    fn remove(&self, name: String) -> BoxFuture<'_, io::Result<()>>;
 }
 
 impl dyn Host {
@@ -38,7 +52,7 @@ pub trait FileSystem: Send + Sync + 'static {
     fn queue(&self) -> BoxFuture<'_, ()>;
     /// The number of requests that the device has completed, if that is known.
     fn completed_requests(&self) -> Option<u64>;
-    fn free_bytes(&self) -> io::Result<u64>;
+    fn space(&self) -> io::Result<DiskSpace>;
     /// Creates the file if it is absent.
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>>;
     fn open_in_memory(&self) -> io::Result<Box<dyn File>>;
@@ -49,9 +63,18 @@ pub trait FileSystem: Send + Sync + 'static {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 }
 
+/// In bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub total: u64,
+    pub free: u64,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Metadata {
     pub length: u64,
+    /// The bytes that it takes on the disk.
+    pub allocated: u64,
     /// A file keeps it through a rename. A copy or a restored file has another.
     pub fingerprint: u64,
     pub is_deleted: bool,
@@ -61,14 +84,26 @@ pub trait File: Send + Sync {
     fn metadata(&self) -> io::Result<Metadata>;
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Overwrites whole pages. The next sync of any file on this disk makes them durable.
-    fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Like `read`, but bypasses the page cache where the request's alignment allows that.
+    fn read_direct(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read(offset, buffer)
+    }
+    /// Like `write`, in the same way.
+    fn write_direct(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(offset, bytes)
+    }
+    /// Sends its writes to the disk without waiting for them.
+    fn start_write_back(&self) {}
+    /// Its writes must only overwrite. The next sync of any file on this disk then makes them durable.
+    fn write_back(&self) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
     fn set_length(&self, length: u64) -> io::Result<()>;
     /// Reserves disk space where the file system can, without changing the length.
     fn reserve(&self, range: Range<u64>) -> io::Result<()>;
     /// The range reads as zeros afterwards, and keeps its reservation.
     fn zero(&self, range: Range<u64>) -> io::Result<()>;
+    /// The range reads as zeros afterwards, and returns its space.
+    fn punch(&self, range: Range<u64>) -> io::Result<()>;
     /// Makes the next read come from the disk.
     fn evict(&self, range: Range<u64>);
     /// The first offset from this one on that is not in a hole, or `u64::MAX`.

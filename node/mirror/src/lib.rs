@@ -20,11 +20,13 @@ pub mod host;
 mod link;
 pub mod mounts;
 mod node;
+mod offline;
 mod peers;
 mod replica;
 mod source;
 mod storage;
 mod store;
+pub mod tiebreaker;
 mod volume;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,17 +34,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use gossip_core::id::NodeId;
 
 pub use self::backup::{Snapshot, discard_snapshots};
-pub use self::client::Client;
-pub use self::control::{Config, LinkStatus, Plan, Status, VolumePlan, VolumeStatus};
+pub use self::client::{Client, INHERITED};
+pub use self::control::{
+    CheckpointLabel, CheckpointStatus, Config, LinkStatus, NewCheckpoint, Plan, Rollback, Status,
+    Usage, VolumePlan, VolumeStatus,
+};
 pub use self::daemon::daemon_main;
+pub use self::daemon::fuse::check_fuse_request;
 pub use self::export::{Blocks, Export, SnapshotExport};
 pub use self::frames::reencode_frame;
 pub use self::node::Node;
+pub use self::offline::{Change, check_space_to_keep, kept_image};
+pub use self::storage::checkpoint::reencode_checkpoint;
 pub use self::storage::intent::reencode_intent;
 pub use self::store::{Draft, Store};
 pub use self::volume::{Volume, create_first_state};
 
-pub use mirror_core::{LEASE, PROMOTE_AFTER, Presence};
+pub use mirror_core::{LEASE, PROMOTE_AFTER, Presence, TiebreakerUse};
 
 pub type Goal = mirror_core::Goal<NodeId>;
 pub type Record = mirror_core::Record<NodeId>;

@@ -13,12 +13,13 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::handle::Handle;
 use self::handle::Session;
+pub(crate) use self::resync::DIGESTS_MAX;
 use self::resync::Resync;
 use crate::frames::{Frame, Hello, Kind, Protocol, Welcome, invalid, receive_value};
 use crate::host::{Channel, Input};
 use crate::source::stream::{Connection, REPLY_WITHIN, Reply};
 use crate::source::{Source, repair};
-use crate::storage::blocks::BLOCK;
+use crate::storage::blocks::{BLOCK, to_words};
 use crate::volume::scrub::Pacer;
 use crate::{Volume, locked};
 
@@ -69,16 +70,17 @@ impl Link {
             size: volume.summary().size,
             greeting: volume.greeting(self.node).await?.0,
             protocol: Protocol::CURRENT,
+            needed: volume.needed(),
         };
         let mut channel = volume.peers.connect(self.node, &hello).await?;
         channel.socket.set_read_timeout(WELCOME_WITHIN)?;
         let (socket, heard) = (Arc::clone(&channel.socket), volume.host().now());
         locked(&self.handle.0).session =
-            Some(Session { socket, heard, process: None, is_attached: false });
+            Some(Session { socket, heard, process: None, is_attached: false, limit: None });
         let reply = receive_value::<Result<Welcome, String>>(&mut *channel.input).await?;
         channel.socket.set_read_timeout(IDLE_MAX)?;
         let mut welcome = reply.map_err(io::Error::other)?;
-        welcome.protocol.check()?;
+        welcome.protocol.check(volume.needed().is_some())?;
         welcome.greeting.take().map_or(Ok(()), |message| volume.receive(self.node, message))?;
         Ok((channel, welcome))
     }
@@ -90,8 +92,12 @@ impl Link {
             .is_some_and(|record| record.is_in_sync(self.node, welcome.incarnation))
             && welcome.count >= self.source.position().acknowledged.0;
         let (requests, waiting) = mpsc::unbounded_channel();
-        let mut connection = Connection { output, requests, is_trusted };
+        let mut connection =
+            Connection { output, requests, is_trusted, protocol: welcome.protocol };
         let mut stream = self.source.stream().await;
+        if let Some(needed) = self.volume().needed() {
+            connection.send(Frame::new(Kind::Space, needed)).await?;
+        }
         connection.send(Frame::new(Kind::Grow, self.volume().summary().size)).await?;
         stream.0.insert(self.node, connection);
         drop(stream);
@@ -125,7 +131,16 @@ impl Link {
             self.handle.hear(self.volume().host().now(), None);
             match kind {
                 Kind::Alive => locked(&self.handle.0).rechecks += number.min(1),
-                Kind::Flush => self.report(Progress::Confirmed(self.node, number))?,
+                Kind::Flush => {
+                    self.report(Progress::Confirmed(self.node, number))?;
+                    if let [time] = to_words(bytes)[..] {
+                        self.volume().note_flush_time(self.node, time);
+                    }
+                }
+                Kind::Space => {
+                    let session = &mut locked(&self.handle.0).session;
+                    session.iter_mut().for_each(|session| session.limit = Some(number));
+                }
                 _ => _ = waiting.try_recv().map_err(invalid)?.send((number, bytes.to_vec())),
             }
         }

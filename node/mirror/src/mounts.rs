@@ -5,16 +5,23 @@
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
-use rustix::mount::UnmountFlags;
+use rustix::fs::{Mode, OFlags, StatVfs, openat};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, UnmountFlags, fsconfig_create, fsmount, fsopen,
+};
 
+use crate::offline::{self, Change};
+use crate::storage::blocks::{BLOCK, BLOCK_BYTES};
 use crate::storage::{IMAGE, superblock};
 use crate::store::{DEVICE, or_absent};
-use crate::{Client, Store};
+use crate::{Client, Store, Usage};
 
 const PROGRAMS: [(&str, &str); 6] = [
     ("mke2fs", "e2fsprogs"),
@@ -24,8 +31,11 @@ const PROGRAMS: [(&str, &str); 6] = [
     ("mount", "util-linux"),
     ("umount", "util-linux"),
 ];
-/// `e2fsck` exits with less than this if the file system is now consistent.
-const UNCORRECTED: i32 = 4;
+/// That of an elastic volume. The default would let an idle one take up to 1 GiB.
+const JOURNAL_BYTES: u64 = 32 << 20;
+const INODE_BYTES: u64 = 256;
+/// ext4's default, which it needs for its own metadata.
+pub(crate) const RESERVED_BLOCKS_MIN: u64 = 4096;
 
 fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -53,7 +63,7 @@ pub fn obstacle() -> Option<String> {
     Some(format!("it lacks {program}; install {package} and restart its agent"))
 }
 
-fn output(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Output> {
+pub(crate) fn output(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Output> {
     Command::new(find(program).unwrap_or_else(|| program.into()))
         .args(flags)
         .args(paths)
@@ -61,7 +71,7 @@ fn output(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Output> 
         .output()
 }
 
-fn failure(program: &str, output: &Output) -> io::Error {
+pub(crate) fn failure(program: &str, output: &Output) -> io::Error {
     let text = String::from_utf8_lossy(if output.stderr.is_empty() {
         &output.stdout
     } else {
@@ -73,17 +83,43 @@ fn failure(program: &str, output: &Output) -> io::Error {
     ))
 }
 
-fn run(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Vec<u8>> {
+pub(crate) fn run(program: &str, flags: &[&str], paths: &[&Path]) -> io::Result<Vec<u8>> {
     let output = output(program, flags, paths)?;
     if output.status.success() { Ok(output.stdout) } else { Err(failure(program, &output)) }
 }
 
 /// The features are named, so that a host with an older kernel or e2fsprogs can take over.
-pub(crate) fn format(image: &Path) -> io::Result<()> {
-    let features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
+pub(crate) fn format(image: &Path, is_elastic: bool) -> io::Result<()> {
+    let features = "none,has_journal,ext_attr,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
     let on_zeros = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
     let layout = ["-q", "-F", "-t", "ext4", "-b", "4096", "-I", "256", "-i", "8192", "-m", "0"];
-    run("mke2fs", &[&layout[..], &["-O", features, "-E", on_zeros]].concat(), &[image]).map(drop)
+    let mut flags = [&layout[..], &["-O", features, "-E", on_zeros]].concat();
+    let journal = format!("-Jsize={}", JOURNAL_BYTES >> 20);
+    // Large groups keep the metadata of a large file system in few places, so its first resync is short.
+    let own: &[&str] = if is_elastic { &[&journal, "-G", "512"] } else { &["-O", "resize_inode"] };
+    flags.extend(own);
+    run("mke2fs", &flags, &[image]).map(drop)
+}
+
+/// The root of a writable instance of one of the kernel's own file systems.
+pub(crate) fn kernel_files(kind: &str) -> io::Result<OwnedFd> {
+    let context = fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    Ok(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?)
+}
+
+/// The number of blocks that a mounted file system lets nobody allocate.
+pub(crate) fn open_reserved_blocks(device: &str) -> io::Result<File> {
+    let (path, flags) =
+        (format!("fs/ext4/{device}/reserved_clusters"), OFlags::WRONLY | OFlags::CLOEXEC);
+    Ok(openat(kernel_files("sysfs")?, path, flags, Mode::empty())?.into())
+}
+
+/// Lets a mounted file system allocate only this many more bytes.
+pub(crate) fn limit(point: &Path, bytes: u64) -> io::Result<()> {
+    let blocks = rustix::fs::statvfs(point)?.f_bfree.saturating_sub(bytes / BLOCK);
+    let blocks = blocks.max(RESERVED_BLOCKS_MIN).to_string();
+    open_reserved_blocks(&loop_name(point)?)?.write_all_at(blocks.as_bytes(), 0)
 }
 
 /// Mounts a file through a loop device that ends with the file system.
@@ -103,15 +139,27 @@ pub(crate) fn attach(file: &Path, point: &Path, is_direct: bool) -> io::Result<(
     run("mount", &flags, &[&device, point]).map(drop)
 }
 
+/// The directories in sysfs of the loop devices for a file, or for the files below a directory.
+///
+/// `losetup` would ask every device of the host, and wait for good if one of them hangs.
+fn loop_devices(path: &Path) -> Vec<PathBuf> {
+    let Ok(path) = path.canonicalize() else { return Vec::new() };
+    let is_for_it = |device: &PathBuf| {
+        let file = fs::read_to_string(device.join("loop/backing_file"));
+        file.is_ok_and(|file| Path::new(file.trim_end()).starts_with(&path))
+    };
+    let all = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    all.map(|entry| entry.path()).filter(is_for_it).collect()
+}
+
 /// Detaches the loop devices of an agent that was killed in [`attach`]. Call it before mounting.
 pub fn release_loop_devices(store: &Store) {
-    let Ok(root) = store.root().canonicalize() else { return };
-    for device in fs::read_dir("/sys/block").into_iter().flatten().flatten() {
-        let read = |name| fs::read_to_string(device.path().join("loop").join(name)).ok();
-        let is_leaked = read("autoclear").is_some_and(|flag| flag.trim() == "0")
-            && read("backing_file").is_some_and(|file| Path::new(&file).starts_with(&root));
-        let path = Path::new("/dev").join(device.file_name());
-        if is_leaked && let Err(error) = run("losetup", &["--detach"], &[&path]) {
+    for device in loop_devices(&store.root()) {
+        let flag = fs::read_to_string(device.join("loop/autoclear"));
+        let path = Path::new("/dev").join(device.file_name().unwrap_or_default());
+        if flag.is_ok_and(|flag| flag.trim() == "0")
+            && let Err(error) = run("losetup", &["--detach"], &[&path])
+        {
             tracing::warn!(%error, "cannot release an unused loop device");
         }
     }
@@ -131,7 +179,7 @@ pub(crate) fn detach(point: &Path) -> io::Result<()> {
 pub(crate) fn await_release(image: &Path) -> io::Result<()> {
     // These pauses add up to 10 s.
     for pause in 1..=140 {
-        if run("losetup", &["--associated"], &[image])?.is_empty() {
+        if loop_devices(image).is_empty() {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(pause));
@@ -139,7 +187,7 @@ pub(crate) fn await_release(image: &Path) -> io::Result<()> {
     Err(io::Error::other("another program keeps the new file system open"))
 }
 
-fn loop_device(point: &Path) -> io::Result<PathBuf> {
+fn loop_name(point: &Path) -> io::Result<String> {
     let device = point.metadata()?.dev();
     let link = fs::read_link(format!(
         "/sys/dev/block/{}:{}",
@@ -147,60 +195,103 @@ fn loop_device(point: &Path) -> io::Result<PathBuf> {
         rustix::fs::minor(device)
     ))?;
     let name = link.file_name().and_then(OsStr::to_str).filter(|name| name.starts_with("loop"));
-    Ok(Path::new("/dev").join(name.ok_or(io::ErrorKind::NotFound)?))
+    Ok(name.ok_or(io::ErrorKind::NotFound)?.to_owned())
 }
 
-/// Whether the file system is mounted, and has not turned read-only after an error.
+/// Whether the file system is mounted, and has not stopped after an error.
 pub fn is_mounted(store: &Store, id: u64) -> bool {
     let point = store.mount_point(id);
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    // Since Linux 6.12 such a file system is not reported as read-only.
+    let errors = || fs::read_to_string(format!("/sys/fs/ext4/{}/errors_count", loop_name(&point)?));
     device(&point).is_some_and(|own| Some(own) != point.parent().and_then(device))
         && rustix::fs::statvfs(&point)
             .is_ok_and(|found| !found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+        && !errors().is_ok_and(|count| count.trim() != "0")
 }
 
 /// The block and inode counts of a mounted file system.
-pub fn statistics(store: &Store, id: u64) -> Option<rustix::fs::StatVfs> {
+pub fn statistics(store: &Store, id: u64) -> Option<StatVfs> {
     rustix::fs::statvfs(store.mount_point(id)).ok().filter(|_| is_mounted(store, id))
+}
+
+/// It includes what tasks have allocated, but not yet written. With the name of the loop device.
+pub fn usage(store: &Store, id: u64) -> Option<(Usage, String)> {
+    let found = statistics(store, id)?;
+    let files = (found.f_blocks - found.f_bfree) * BLOCK;
+    let metadata = JOURNAL_BYTES + (found.f_files - found.f_ffree) * INODE_BYTES;
+    let needed = gossip_core::mirror::disk_bytes(files + metadata);
+    let device = loop_name(&store.mount_point(id)).ok()?;
+    Some((Usage { needed, free: found.f_bfree * BLOCK, allowed: None }, device))
+}
+
+/// The space that this node's image takes on the disk.
+pub fn image_bytes(store: &Store, id: u64) -> u64 {
+    store.directory(id).join(IMAGE).metadata().map_or(0, |found| found.blocks() * 512)
 }
 
 pub fn has_mount_point(store: &Store, id: u64) -> bool {
     store.mount_point(id).try_exists().unwrap_or(true)
 }
 
+fn first_block(image: &Path) -> io::Result<[u8; BLOCK_BYTES]> {
+    let mut block = [0; _];
+    File::open(image)?.read_exact_at(&mut block, 0).map(|()| block)
+}
+
 /// The size in the image's superblock. It may lag behind an online resize.
 pub fn file_system_bytes(store: &Store, id: u64) -> io::Result<Option<u64>> {
-    let mut block = [0; 4096];
-    File::open(store.directory(id).join(IMAGE))?.read_exact_at(&mut block, 0)?;
+    let block = first_block(&store.directory(id).join(IMAGE))?;
     Ok(superblock::file_system_bytes(&block).filter(|_| superblock::is_valid(&block)))
 }
 
-/// Checks and mounts a volume of which this node is the primary. With `grows`, it is resized first.
-pub fn mount(client: &Client, id: u64, grows: bool) -> io::Result<()> {
+/// Mounts a volume of which this node is the primary, after a change if it needs one.
+pub fn mount(client: &Client, id: u64, change: Option<Change>) -> io::Result<()> {
     unmount(&client.store, id)?;
+    if let Some(change) = change {
+        offline::apply(client, id, change)?;
+    }
     let (device, point) = (client.export(id)?, client.store.mount_point(id));
-    let steps = || {
-        let check = output("e2fsck", &[if grows { "-fp" } else { "-p" }], &[&device])?;
-        if check.status.code().is_none_or(|code| code >= UNCORRECTED) {
-            return Err(failure("e2fsck", &check));
-        }
-        if grows {
-            run("resize2fs", &[], &[&device])?;
-        }
-        attach(&device, &point, true)
-    };
-    let result = steps();
+    // The kernel replays the journal. A crash in that only makes it start again.
+    let result = first_block(&device).and_then(|block| match superblock::has_errors(&block) {
+        true => Err(io::Error::new(io::ErrorKind::InvalidData, "its file system has errors")),
+        false => attach(&device, &point, true),
+    });
     // The loop device alone holds the export now, so the export ends with the file system.
     remove_devices(&client.store.directory(id));
-    result
+    if result.is_err() && change.is_none() {
+        mount(client, id, Some(Change::Check))
+    } else {
+        result
+    }
+}
+
+/// How many files a repair has found no name for, and where they are.
+pub fn lost_files(store: &Store, id: u64) -> (usize, PathBuf) {
+    let directory = store.mount_point(id).join("lost+found");
+    (fs::read_dir(&directory).map_or(0, Iterator::count), directory)
 }
 
 pub fn write_back(store: &Store, id: u64) -> io::Result<()> {
     run("sync", &["-f"], &[&store.mount_point(id).join("data")]).map(drop)
 }
 
+/// Does nothing unless it is mounted. Fails with `TimedOut` at the deadline.
+pub fn write_back_by(store: &Store, id: u64, deadline: Instant) -> io::Result<()> {
+    if !is_mounted(store, id) {
+        return Ok(());
+    }
+    let ((sender, result), store) = (mpsc::sync_channel(1), store.clone());
+    std::thread::spawn(move || sender.send(write_back(&store, id)));
+    result.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(|_late| {
+        io::Error::new(io::ErrorKind::TimedOut, "its writes are waiting for a disk or a replica")
+    })?
+}
+
 /// Discards the free space. ext4 skips what has not changed since the last time.
 pub fn trim(store: &Store, id: u64) -> io::Result<()> {
+    // Deleted blocks are free only once the journal has been committed.
+    write_back(store, id)?;
     run("fstrim", &[], &[&store.mount_point(id).join("data")]).map(drop)
 }
 
@@ -226,7 +317,7 @@ pub fn can_grow_online() -> bool {
 
 /// Extends a mounted file system to the size of its image.
 pub fn grow_online(store: &Store, id: u64, size: u64) -> io::Result<()> {
-    let device = loop_device(&store.mount_point(id))?;
+    let device = Path::new("/dev").join(loop_name(&store.mount_point(id))?);
     // Reading its status makes the kernel ask for the file's size.
     run("losetup", &[], &[&device])?;
     run("losetup", &["--set-capacity"], &[&device])?;
@@ -251,9 +342,9 @@ mod tests {
             run("losetup", &["--find"], &[&store.root().join(IMAGE)])?;
         }
         release_loop_devices(&own);
-        let kept = run("losetup", &["--associated"], &[&other.root().join(IMAGE)]);
+        let kept = loop_devices(&other.root().join(IMAGE));
         release_loop_devices(&other);
-        assert!(!kept?.is_empty());
+        assert!(!kept.is_empty());
         await_release(&own.root().join(IMAGE))
     }
 }

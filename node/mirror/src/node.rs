@@ -16,6 +16,8 @@ use crate::host::{Channel, Host};
 use crate::peers::heartbeats::Slots;
 use crate::peers::{Envelope, IDLE_FOR, Peers};
 use crate::storage::disk::{Directory, Disk};
+use crate::tiebreaker::Tiebreaker;
+use crate::volume::space;
 use crate::{Plan, Volume, VolumeStatus, locked, replica};
 
 const TICK: Millis = 100;
@@ -28,8 +30,11 @@ pub struct Node {
     root: PathBuf,
     disk: Arc<Disk>,
     peers: Arc<Peers>,
+    tiebreaker: Arc<Tiebreaker>,
     volumes: Mutex<Volumes>,
     opened: Notify,
+    /// Signalled when the limits of the sparse copies were computed.
+    pub(crate) balanced: Notify,
 }
 
 impl std::fmt::Debug for Node {
@@ -65,9 +70,17 @@ impl Node {
     pub fn start(host: Arc<dyn Host>, me: NodeId, root: PathBuf) -> Arc<Self> {
         let (disk, peers) =
             (Disk::new(Arc::clone(&host)), Peers::new(me, Arc::clone(&host)).into());
-        let node =
-            Arc::new(Self { root, disk, peers, volumes: Mutex::default(), opened: Notify::new() });
+        let node = Arc::new(Self {
+            root,
+            disk,
+            peers,
+            tiebreaker: Tiebreaker::start(Arc::clone(&host)),
+            volumes: Mutex::default(),
+            opened: Notify::new(),
+            balanced: Notify::new(),
+        });
         host.spawn(Box::pin(Arc::clone(&node).tick()));
+        host.spawn(Box::pin(Arc::clone(&node).keep_balance()));
         node
     }
 
@@ -79,6 +92,42 @@ impl Node {
             self.open_volumes().iter().for_each(|volume| _ = volume.tick(is_hung, presence));
             self.disk.host.sleep(TICK).await;
         }
+    }
+
+    async fn keep_balance(self: Arc<Self>) {
+        let mut is_used = true;
+        loop {
+            // One that is not open may be sparse, and need the spare file to open again.
+            let are_all_open = {
+                let is_open =
+                    |slot: &Slot| matches!(slot, Slot::Open(own) if own.closed.get().is_none());
+                let slots = &locked(&self.volumes).slots;
+                !slots.is_empty() && slots.values().all(is_open)
+            };
+            let has_sparse = self.open_volumes().iter().any(|volume| volume.needed().is_some());
+            if has_sparse || (is_used && are_all_open) {
+                is_used = self.balance().await.is_err() || has_sparse;
+            }
+            self.disk.host.sleep(TICK).await;
+        }
+    }
+
+    /// Holds the space that the sparse copies need, and offers them the rest.
+    pub(crate) async fn balance(&self) -> io::Result<()> {
+        let (mut volumes, mut claims, mut reclaimable) = (Vec::new(), Vec::new(), 0);
+        for volume in self.open_volumes() {
+            reclaimable += volume.checkpoints.reclaimable_bytes().await;
+            if let Some(claim) = volume.claim().await {
+                volumes.push(volume);
+                claims.push(claim);
+            }
+        }
+        let owed = claims.iter().map(|claim| claim.owed).reduce(u64::saturating_add);
+        let rest = self.disk.balance(&self.root, owed).await?;
+        let limits = space::limits(&claims, rest.saturating_add_unsigned(reclaimable));
+        volumes.iter().zip(limits).for_each(|(volume, limit)| volume.set_own_limit(limit));
+        self.balanced.notify_waiters();
+        Ok(())
     }
 
     /// The volumes pass it on at the next tick. It lapses unless it is repeated.
@@ -124,7 +173,8 @@ impl Node {
     async fn open(self: Arc<Self>, id: u64) {
         let directory =
             Directory { disk: Arc::clone(&self.disk), path: self.root.join(format!("{id:016x}")) };
-        let slot = match Volume::open(id, directory, Arc::clone(&self.peers)).await {
+        let (peers, tiebreaker) = (Arc::clone(&self.peers), Arc::clone(&self.tiebreaker));
+        let slot = match Volume::open(id, directory, peers, tiebreaker).await {
             Ok(volume) => Slot::Open(volume),
             Err(error) => {
                 tracing::warn!(volume = format!("{id:016x}"), %error, "cannot open a volume");
@@ -166,9 +216,10 @@ impl Node {
         let hello = receive_value(&mut *channel.input).await?;
         drop(handshake);
         match hello {
-            Hello::Blocks { volume, term, size, greeting, protocol } => {
+            Hello::Blocks { volume, term, size, greeting, protocol, needed } => {
                 let volume = self.find(volume).and_then(|open| open.ok_or_else(opening));
-                let request = replica::Request { primary: (peer, term), size, greeting, protocol };
+                let request =
+                    replica::Request { primary: (peer, term), size, needed, greeting, protocol };
                 return replica::serve(volume, request, channel).await;
             }
             Hello::Packets => send_value(&mut *channel.output, &()).await?,
@@ -187,6 +238,7 @@ impl Node {
     /// `stored` are the volumes that have a directory. Those of deleted ones can be removed afterwards.
     pub async fn apply(self: &Arc<Self>, plan: &Plan, stored: &BTreeSet<u64>) {
         self.peers.update(plan.members.clone());
+        self.tiebreaker.configure(plan.tiebreaker.as_ref());
         locked(&self.volumes).planned = plan.volumes.keys().copied().collect();
         for id in &plan.deleted {
             self.volume(*id).await.iter().for_each(|volume| volume.close("it was removed"));

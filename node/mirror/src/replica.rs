@@ -4,11 +4,12 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use gossip_core::id::NodeId;
+use mirror_core::Millis;
 use tokio::sync::Mutex;
 
 use crate::frames::{Frame, Greeting, Kind, Protocol, Welcome, invalid, send_value};
 use crate::host::{Channel, Input, Output, Socket};
-use crate::link::{ALIVE_EVERY, IDLE_MAX, POLL_EVERY};
+use crate::link::{ALIVE_EVERY, DIGESTS_MAX, IDLE_MAX, POLL_EVERY};
 use crate::source::stream::Reply;
 use crate::storage::blocks::{
     BLOCK_BYTES, Checksum, REGION_BLOCKS, REGION_BYTES, blocks_of, position_of, runs, to_bytes,
@@ -21,9 +22,15 @@ use crate::{Term, Volume, fenced};
 pub(crate) struct Request {
     pub(crate) primary: (NodeId, Term),
     pub(crate) size: u64,
+    pub(crate) needed: Option<u64>,
     pub(crate) greeting: Greeting,
     pub(crate) protocol: Protocol,
 }
+
+/// A sparse copy's limit is looked at this often, and sent once it has moved by a 16th of the free
+/// space or by this much.
+const LIMIT_EVERY: Millis = 100;
+const LIMIT_STEP_MIN: u64 = 4 << 20;
 
 type Replies = Mutex<Box<dyn Output>>;
 
@@ -55,15 +62,18 @@ async fn admit(
     request: Request,
     socket: Arc<dyn Socket>,
 ) -> io::Result<(Writer, Welcome)> {
-    let (volume, Request { primary, size, greeting, protocol }) = (volume?, request);
-    protocol.check()?;
+    let (volume, Request { primary, size, needed, greeting, protocol }) = (volume?, request);
+    protocol.check(false)?;
     greeting.map_or(Ok(()), |message| volume.receive(primary.0, message))?;
     let _admission = volume
         .admission
         .try_lock()
         .ok()
         .ok_or_else(|| io::Error::other("it is waiting for its disk"))?;
-    let writer = volume.admit(primary, size, socket).await?;
+    let writer = volume.admit(primary, (size, needed), socket).await?;
+    if let Some(needed) = needed {
+        writer.set_needed(needed).await?;
+    }
     writer.grow(size).await?;
     let (greeting, incarnation) = volume.greeting(primary.0).await?;
     let mut copy = writer.lock().await?;
@@ -80,9 +90,9 @@ async fn admit(
     Ok((writer, welcome))
 }
 
-/// Keeps the stream open, and tells the primary of new damage.
+/// Keeps the stream open, and tells the primary of new damage and of the disk's space.
 async fn watch(volume: Arc<Volume>, replies: Weak<Replies>, mut reported: [u64; 4]) {
-    let mut sent = volume.host().now();
+    let (mut sent, mut told) = (volume.host().now(), None::<u64>);
     while let Some(replies) = replies.upgrade() {
         let (now, findings) = (volume.host().now(), volume.summary().findings());
         if findings != reported || now >= sent + ALIVE_EVERY {
@@ -90,8 +100,16 @@ async fn watch(volume: Arc<Volume>, replies: Weak<Replies>, mut reported: [u64; 
             let _ends_the_session = alive.send(&mut **replies.lock().await).await;
             (sent, reported) = (now, findings);
         }
+        let needed = volume.needed();
+        if let Some((limit, needed)) = volume.own_limit().zip(needed) {
+            let step = LIMIT_STEP_MIN.max(limit.saturating_sub(needed) / 16);
+            if told.is_none_or(|told| told.abs_diff(limit) >= step) {
+                let frame = Frame::new(Kind::Space, *told.insert(limit));
+                let _ends_the_session = frame.send(&mut **replies.lock().await).await;
+            }
+        }
         drop(replies);
-        volume.host().sleep(POLL_EVERY).await;
+        volume.host().sleep(needed.map_or(POLL_EVERY, |_| LIMIT_EVERY)).await;
     }
 }
 
@@ -109,6 +127,20 @@ impl Session {
             volume.peers.is_member(&self.primary).then_some(()).ok_or_else(fenced)?;
             let reply = match kind {
                 Kind::Grow => self.writer.grow(frame.number).await.map(|()| None)?,
+                Kind::Space => self.writer.set_needed(frame.number).await.map(|()| None)?,
+                Kind::Flush => {
+                    let time = self.writer.flush(position_of(&to_words(frame.bytes))).await?;
+                    self.is_complete.then(|| (frame.number, to_bytes([time])))
+                }
+                Kind::Checkpoint => {
+                    let new = gossip_core::codec::from_cbor(frame.bytes).map_err(invalid)?;
+                    if self.is_complete
+                        && let Err(error) = self.writer.add_checkpoint(new).await
+                    {
+                        tracing::warn!(volume = volume.name(), %error, "cannot make a checkpoint");
+                    }
+                    Some((0, Vec::new()))
+                }
                 _ => volume.check(self.apply(&mut *self.writer.lock().await?, frame).await)?,
             };
             if let Some((number, bytes)) = reply {
@@ -128,10 +160,6 @@ impl Session {
                 copy.discard(number..end).await.map(|_| None)?
             }
             Kind::Damaged => take_damaged(copy, number, bytes).await.map(|()| None)?,
-            Kind::Flush => {
-                copy.flush(position_of(&to_words(bytes))).await?;
-                bare(number).filter(|_| self.is_complete)
-            }
             Kind::Commit => bare((!copy.commit().await?).into()),
             Kind::Digests => Some((0, compare_digests(copy, number, &to_words(bytes)).await?)),
             Kind::Checksums => Some(compare_checksums(copy, number, &to_words(bytes)).await?),
@@ -144,13 +172,14 @@ impl Session {
                 (number == 1).then(|| volume.scrub()).transpose()?;
                 bare(volume.is_scrubbing().into())
             }
-            Kind::Alive | Kind::Grow => None,
+            Kind::Alive | Kind::Grow | Kind::Space | Kind::Flush | Kind::Checkpoint => None,
             Kind::Compare | Kind::Seal => return Err(invalid("unknown frame")),
         })
     }
 }
 
 async fn compare_digests(copy: &LocalCopy, first: u64, other: &[u64]) -> io::Result<Vec<u8>> {
+    let other = if other.is_empty() { &[0; DIGESTS_MAX as usize] } else { other };
     let regions = first..first.saturating_add(other.len() as u64);
     let own = Some(copy.digests(regions.clone()).await).filter(|own| own.len() == other.len());
     let pairs = regions.zip(own.ok_or_else(beyond_end)?.into_iter().zip(other));

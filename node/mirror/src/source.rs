@@ -1,5 +1,6 @@
 //! The primary's copy during one term. It gives all replicas the writes in the order of its own.
 
+mod checkpoints;
 pub(crate) mod repair;
 pub(crate) mod stream;
 
@@ -13,6 +14,8 @@ use mirror_core::{Millis, Position, Progress};
 use self::stream::Stream;
 use crate::frames::{Frame, Kind};
 use crate::storage::blocks::{position_words, runs, to_bytes};
+use crate::storage::copy::LocalCopy;
+use crate::storage::snapshot::Snapshot;
 use crate::volume::access::Writer;
 use crate::{Term, Volume, locked};
 
@@ -52,8 +55,7 @@ impl Source {
     /// Drops an interrupted resync. An in-sync copy is valid without it, since flushes waited for it.
     pub(crate) async fn prepare(&self) -> io::Result<()> {
         let mut copy = self.writer.lock().await?;
-        self.volume().check(copy.begin_resync(false).await)?;
-        self.volume().check(copy.commit().await).map(drop)
+        self.volume().check(copy.end_transaction(false).await)
     }
 
     pub(crate) fn volume(&self) -> &Volume {
@@ -111,7 +113,8 @@ impl Source {
         let position = self.position();
         let bytes = &to_bytes(position_words(position));
         stream.broadcast(Frame { kind: Kind::Flush, number, bytes }).await;
-        self.volume().check(self.writer.lock().await?.flush(position).await)?;
+        let time = self.writer.flush(position).await?;
+        self.volume().note_flush_time(self.volume().peers.me, time);
         self.volume().report(self, Progress::Synced(number))?;
         Ok(Flush { number, count: position.count })
     }
@@ -121,6 +124,33 @@ impl Source {
         if flush.count > self.run.0.max(acknowledged.0) {
             *acknowledged = (flush.count, self.run.1);
         }
+    }
+
+    /// Begins a change that all copies get whole or not at all. Nothing else is written until it ends.
+    ///
+    /// The replicas are disconnected first. Their resync is then a transaction too.
+    async fn begin_transaction(&self, stream: &mut Stream, copy: &mut LocalCopy) -> io::Result<()> {
+        self.volume().disconnect_idle()?;
+        stream.0.clear();
+        self.volume().check(copy.begin_transaction().await)
+    }
+
+    /// Makes the blocks that were written to a snapshot those of the volume.
+    pub(crate) async fn commit(&self, snapshot: &Snapshot) -> io::Result<()> {
+        let (mut stream, mut copy) = (self.stream().await, self.writer.lock().await?);
+        copy.check_space_for(snapshot).await?;
+        self.begin_transaction(&mut stream, &mut copy).await?;
+        self.is_written.store(true, Ordering::SeqCst);
+        let staged = copy.take_changes(snapshot).await;
+        self.volume().check(copy.end_transaction(staged.is_ok()).await).and(staged)
+    }
+
+    /// Makes all copies sparse, and tells them how much space the data takes.
+    pub(crate) async fn set_needed(&self, needed: u64) -> io::Result<()> {
+        let mut stream = self.stream().await;
+        self.writer.set_needed(needed).await?;
+        stream.broadcast(Frame::new(Kind::Space, needed)).await;
+        Ok(())
     }
 
     pub(crate) async fn grow(&self, size: u64) -> io::Result<()> {

@@ -5,6 +5,8 @@
 //! mirrors/ID/image       the copy: an ext4 file system, with the volume's files in `data`
 //! mirrors/ID/checksums   one for each block, with the latest in `intent`
 //! mirrors/ID/staging-*   a resync that has not ended
+//! mirrors/ID/checkpoint-N the blocks that have changed since a checkpoint
+//! mirrors/spare          space that is held for the sparse copies
 //! mirrors/ID.new/        a volume that the cluster does not know yet
 //! mirrors/ID.snapshot/   a mounted snapshot, while a backup reads it
 //! volumes/.mirror-ID     where the primary mounts it
@@ -20,7 +22,9 @@ use std::path::{Path, PathBuf};
 use gossip_core::id::NodeId;
 
 use crate::daemon::system::{System, block_on};
+use crate::host::{DiskSpace, FileSystem as _};
 use crate::mounts;
+use crate::storage::layers::create_image;
 use crate::storage::{CHECKSUMS, IMAGE};
 
 /// Starts the names of exported files.
@@ -108,18 +112,26 @@ impl Store {
         self.list(SNAPSHOT)
     }
 
-    /// Creates and mounts an empty file system.
-    pub fn draft(&self, id: u64, size: u64) -> io::Result<Draft> {
+    /// The size of the file system that holds the copies, and its free space.
+    pub fn space(&self) -> io::Result<DiskSpace> {
+        System::new(&self.runtime, None)?.space()
+    }
+
+    /// Creates and mounts an empty file system. With a limit for its data, it is sparse.
+    pub fn draft(&self, id: u64, size: u64, limit: Option<u64>) -> io::Result<Draft> {
+        let is_sparse = limit.is_some();
         let draft = Draft { directory: self.draft_directory(id) };
         self.create()?;
         create_directory(&draft.directory)?;
-        block_on(async {
-            let directory = System::directory(&draft.directory)?;
-            directory.check_space(size).await?;
-            directory.open(IMAGE).await?.allocate(size).await
-        })?;
-        mounts::format(&draft.directory.join(IMAGE))?;
+        let directory = System::directory(&draft.directory)?;
+        block_on(create_image(&directory, size, is_sparse))?;
+        mounts::format(&draft.directory.join(IMAGE), is_sparse)?;
         mounts::attach(&draft.directory.join(IMAGE), &draft.root(), false)?;
+        if let Some(limit) = limit {
+            // What follows is not watched, so it must not come near the end of the disk.
+            let free = block_on(directory.free_bytes())?;
+            mounts::limit(&draft.root(), limit.min(free - free / 32))?;
+        }
         fs::create_dir(draft.data())?;
         fs::set_permissions(draft.data(), fs::Permissions::from_mode(0o755))?;
         Ok(draft)

@@ -4,7 +4,11 @@
 //! peers that is a crash, which the protocol survives.
 
 pub(crate) mod access;
+mod asking;
+mod checkpoints;
+mod pace;
 pub(crate) mod scrub;
+pub(crate) mod space;
 mod state;
 mod upkeep;
 mod voter;
@@ -25,11 +29,12 @@ use crate::frames::Greeting;
 use crate::host::{Host, Socket};
 use crate::peers::Peers;
 use crate::source::Source;
-use crate::storage::IMAGE;
+use crate::storage::checkpoint::Checkpoints;
 use crate::storage::copy::{LocalCopy, Summary};
 use crate::storage::disk::{Directory, Disk};
-use crate::storage::snapshot::Snapshot;
 use crate::storage::state_file::StateFile;
+use crate::storage::{IMAGE, SPARSE};
+use crate::tiebreaker::Tiebreaker;
 use crate::{Goal, Record, Term, VolumePlan, VolumeStatus, fenced, locked};
 
 pub struct Volume {
@@ -39,6 +44,8 @@ pub struct Volume {
     pub(crate) closed: OnceLock<(Millis, String)>,
     /// Held while a stream is admitted, so that those to a hung disk do not pile up.
     pub(crate) admission: tokio::sync::Mutex<()>,
+    pub(crate) checkpoints: Checkpoints,
+    tiebreaker: Arc<Tiebreaker>,
     directory: Directory,
     state: Mutex<State>,
     copy: RwLock<Option<LocalCopy>>,
@@ -66,8 +73,11 @@ pub async fn create_first_state(
 ) -> io::Result<()> {
     let (incarnation, directory) = (host.random(), Directory { disk: Disk::new(host), path });
     let image = directory.open(IMAGE).await?;
-    // Formatting may have punched holes.
-    image.allocate(image.metadata().await?.length).await?;
+    match directory.exists(SPARSE).await? {
+        true => image.sync().await?,
+        // Formatting may have punched holes.
+        false => image.allocate(image.metadata().await?.length).await?,
+    }
     let (mut file, header, _) = StateFile::open(&directory, node, Some(&image)).await?;
     let record = Record::first(Era(0, node), incarnation, min_copies);
     file.save(header, &Stored::new(incarnation, Some(record))).await
@@ -78,6 +88,7 @@ impl Volume {
         id: u64,
         directory: Directory,
         peers: Arc<Peers>,
+        tiebreaker: Arc<Tiebreaker>,
     ) -> io::Result<Arc<Self>> {
         directory.create().await?;
         let image = match directory.exists(IMAGE).await? {
@@ -86,22 +97,26 @@ impl Volume {
         };
         let (mut file, mut header, stored) =
             StateFile::open(&directory, peers.me, image.as_ref()).await?;
+        let checkpoints = Checkpoints::default();
         let copy = match image {
-            Some(image) => {
-                Some(LocalCopy::open(&directory, image, id, header.has_checksums).await?)
-            }
+            Some(image) => Some(
+                LocalCopy::open((&directory, &checkpoints), image, id, header.has_checksums)
+                    .await?,
+            ),
             None => None,
         };
         header.has_checksums = true;
         file.save(header, &stored).await?;
         let (host, in_use) = (Arc::clone(&directory.disk.host), Arc::new(()));
         let machine = Machine::start(peers.me, host.now(), host.random(), stored);
-        let summary = copy.as_ref().map(LocalCopy::summary);
+        let (summary, image) = copy.as_ref().map(|copy| (copy.summary(), copy.file())).unzip();
         let volume = Arc::new_cyclic(|this| Self {
             id,
             peers,
             closed: OnceLock::new(),
             admission: ().into(),
+            checkpoints,
+            tiebreaker,
             directory,
             state: State::new(Voter::new(machine, header, host.now())).into(),
             copy: copy.into(),
@@ -112,6 +127,7 @@ impl Volume {
             in_use: Arc::downgrade(&in_use),
         });
         volume.note_summary(summary)?;
+        volume.state()?.space.image = image;
         let (own, token, state_file) =
             (Arc::clone(&volume), Arc::clone(&in_use), file.file.clone());
         host.spawn(Box::pin(async move {
@@ -154,6 +170,7 @@ impl Volume {
         if self.closed.set((self.host().now(), reason.to_owned())).is_ok() {
             tracing::warn!(volume = self.name(), reason, "closed a volume");
             state.fence();
+            state.space.image = None;
             self.changed.notify_waiters();
             self.unsaved.notify_one();
             self.needs_upkeep.notify_one();
@@ -181,6 +198,10 @@ impl Volume {
             tracing::warn!(volume = self.name(), "the disk {change}");
         }
         state.links.values().for_each(|link| link.check_silence(self.host().now()));
+        let tiebreaker = self.tiebreaker.incarnation();
+        if state.machine().tiebreaker() != tiebreaker {
+            self.drive(&mut state, Input::Tiebreaker(tiebreaker));
+        }
         let is_new = state.machine().presence() != presence;
         self.drive(&mut state, if is_new { Input::Presence(presence) } else { Input::Tick });
         Ok(())
@@ -224,6 +245,7 @@ impl Volume {
                 primary = record.primary.short(),
                 in_sync,
                 voters = record.voters.len(),
+                tiebreaker = record.voting_tiebreaker().is_some(),
                 "new record"
             );
         }
@@ -238,6 +260,7 @@ impl Volume {
         if state.take_change(self.host().now()) {
             self.changed.notify_waiters();
         }
+        self.ask_tiebreaker(state);
         if state.voter.needs_save() {
             self.unsaved.notify_one();
         }
@@ -336,20 +359,8 @@ impl Volume {
         self.changed.notify_waiters();
     }
 
-    /// Only a serving primary is known to have every acknowledged write. The snapshot outlives its term.
-    pub(crate) async fn begin_snapshot(&self) -> io::Result<Arc<Snapshot>> {
-        let mut copy = self.lock_copy().await?;
-        if !self.state()?.may_serve(self.host().now()) {
-            return Err(io::Error::other("this node is not its active primary"));
-        }
-        let snapshot = Arc::new(Snapshot::new(self.directory.clone(), copy.size()).await?);
-        copy.attach_snapshot(&snapshot).await;
-        self.state()?.snapshot = Arc::downgrade(&snapshot);
-        Ok(snapshot)
-    }
-
-    pub(crate) fn snapshot(&self) -> io::Result<Arc<Snapshot>> {
-        self.state()?.snapshot.upgrade().ok_or_else(|| io::Error::other("its snapshot was lost"))
+    pub(crate) fn note_flush_time(&self, node: NodeId, time: Millis) {
+        locked(&self.state).pace.note(self.host().now(), node, time);
     }
 
     /// With this node's incarnation.
@@ -365,17 +376,27 @@ impl Volume {
     pub(crate) async fn admit(
         self: &Arc<Self>,
         primary: (NodeId, Term),
-        size: u64,
+        (size, needed): (u64, Option<u64>),
         socket: Arc<dyn Socket>,
     ) -> io::Result<Writer> {
         let writer =
             Writer { volume: Arc::clone(self), number: self.state()?.admit(primary, socket)? };
         self.await_durable().await?;
+        if let Some(needed) = needed {
+            self.check_fit(needed).await?;
+        }
         let mut slot = self.copy.write().await;
         writer.check()?;
         if slot.is_none() {
-            let copy = slot.insert(LocalCopy::create(&self.directory, size, self.id).await?);
+            let created = LocalCopy::create(
+                (&self.directory, &self.checkpoints),
+                size,
+                needed.is_some(),
+                self.id,
+            );
+            let copy = slot.insert(created.await?);
             self.note_summary(Some(copy.summary()))?;
+            self.state()?.space.image = Some(copy.file());
             let found = self.check(copy.file().metadata().await)?;
             self.save_image(Some(found.fingerprint)).await?;
         }
@@ -384,7 +405,10 @@ impl Volume {
 
     pub(crate) fn apply(&self, plan: &VolumePlan) -> io::Result<()> {
         let mut state = self.state()?;
-        state.wanted_size = plan.size;
+        let wanted = (plan.size, plan.usage.map(|usage| usage.needed));
+        if std::mem::replace(&mut state.wanted, wanted) != wanted {
+            self.needs_upkeep.notify_one();
+        }
         let term = state.source.as_ref().map(|source| source.term);
         if let Some((_, goal)) = plan.goal.as_ref().filter(|(of, _)| Some(*of) == term) {
             self.set_goal(&mut state, goal.clone());
@@ -435,7 +459,7 @@ impl Volume {
         }
         self.close("its copy was discarded");
         *copy = None;
-        LocalCopy::delete(&self.directory).await
+        LocalCopy::delete(&self.directory, &self.checkpoints).await
     }
 
     /// Starts to scrub and repair all connected copies.
@@ -460,6 +484,12 @@ impl Volume {
     }
 
     pub(crate) fn status(&self) -> io::Result<VolumeStatus> {
-        Ok(self.state()?.status(self.host().now(), self.host().unix_seconds()))
+        let status = self.state()?.status(self.host().now(), self.host().unix_seconds());
+        Ok(VolumeStatus {
+            limit: self.limit(),
+            checkpoints: self.checkpoints.statuses(),
+            tiebreaker_error: self.tiebreaker.error(),
+            ..status
+        })
     }
 }

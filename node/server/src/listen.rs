@@ -27,6 +27,7 @@ pub const FRONTEND: Frontend = Frontend {
     bind_tcp: tcp::bind,
     serve_executors: crate::mesos::executor::serve,
     serve_pods: tcp::serve_pods,
+    serve_api,
     serve_docker: |service, socket, principal| {
         crate::docker::serve(service, socket, Some(principal))
     },
@@ -35,6 +36,16 @@ pub const FRONTEND: Frontend = Frontend {
 fn start(service: &Service, socket: UnixListener, operators: quinn::Endpoint) {
     service.tracker().spawn(unix::unix(socket, Routes::new(service.clone())));
     service.tracker().spawn(quic::serve(operators, service.clone()));
+}
+
+fn serve_api(service: &Service, socket: UnixListener, caller: Principal) {
+    let (own, routes) = (service.clone(), Routes::new(service.clone()));
+    service.tracker().spawn(async move {
+        unix::accept(socket, &own, true, |stream, _| {
+            connect(stream, routes.clone(), caller.clone())
+        })
+        .await;
+    });
 }
 
 /// The router, built on first use so that an idle agent does not hold it in memory.

@@ -7,6 +7,7 @@ mod events;
 mod frameworks;
 mod images;
 mod jobs;
+mod maintenance;
 mod monitoring;
 mod namespaces;
 mod networks;
@@ -46,6 +47,7 @@ fn routes() -> impl Iterator<Item = Route> {
     let own = vec![Route::get("/v1/openapi.json", openapi).returns::<Value>()];
     [
         cluster::routes(),
+        maintenance::routes(),
         monitoring::routes(),
         jobs::routes(),
         deploy::routes(),

@@ -281,7 +281,7 @@ pub(super) enum Command {
         #[arg(long)]
         check: bool,
     },
-    /// Show or change how quickly the cluster replaces the tasks of a lost node
+    /// Change the cluster's settings or its tie-breaker, or stop it
     #[command(subcommand_required = true, after_help = super::cluster::settings::ABOUT)]
     Cluster {
         #[command(subcommand)]

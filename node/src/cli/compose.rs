@@ -6,6 +6,8 @@ mod editor;
 mod edits;
 mod export;
 mod files;
+mod follow;
+pub(super) mod follower;
 mod history;
 mod images;
 mod import;
@@ -68,8 +70,10 @@ enum ComposeCommand {
     Up(up::UpArgs),
     /// List the project's revisions, with what each has changed
     History,
-    /// Return to an earlier revision; data stays as it is
+    /// Return to an earlier revision, with or without its data
     Rollback(history::RollbackArgs),
+    /// Deploy new commits of a Git branch or new images unattended, under the guard
+    Follow(follow::FollowArgs),
     /// Take the project over from this host's Docker, with its images and volumes
     Import(import::ImportArgs),
     /// Write the files, images and data from which Docker starts the stopped project
@@ -172,6 +176,10 @@ pub(crate) async fn run(
     // These enable the profiles of the services that they name.
     let named = match &command {
         ComposeCommand::Ls(args) => return listing::ls(args, client, out).await.map(|()| 0),
+        ComposeCommand::Follow(args) => {
+            return or_interrupt(Box::pin(follow::follow(args.clone(), &project, client, out)))
+                .await;
+        }
         ComposeCommand::Up(args) => Some(&args.services[..]),
         ComposeCommand::Import(_) => Some(&[][..]),
         ComposeCommand::Build(args) => Some(&args.services[..]),
@@ -223,8 +231,8 @@ pub(crate) async fn run(
         ComposeCommand::Cp(args) => files::cp(args, &deployment, client, out).await,
         ComposeCommand::Edit(args) => editor::edit(args, &deployment, client, out).await,
         ComposeCommand::Run(args) => run::run(args, &deployment, client, out).await,
-        // These need no project of the cluster, and were answered before.
-        ComposeCommand::Ls(_) | ComposeCommand::Version { .. } => Ok(0),
+        // These were answered before.
+        ComposeCommand::Ls(_) | ComposeCommand::Follow(_) | ComposeCommand::Version { .. } => Ok(0),
     }
 }
 

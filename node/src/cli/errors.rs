@@ -80,6 +80,13 @@ impl Failed {
         self.complaint.as_ref().map(|complaint| complaint.code.as_str())
     }
 
+    /// Its message and its reasons.
+    pub(crate) fn one_line(&self) -> String {
+        let parts =
+            self.complaint.iter().flat_map(|own| std::iter::once(&own.message).chain(&own.why));
+        Vec::from_iter(parts.map(String::as_str)).join(": ")
+    }
+
     /// Its exit code.
     pub(crate) fn exit(&self) -> u8 {
         self.exit

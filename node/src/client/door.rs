@@ -30,6 +30,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 pub(crate) enum Door {
     /// The agent of this host.
     Unix(PathBuf),
+    /// A socket that an agent has given to a task, whose files no node has.
+    Task(PathBuf),
     /// A peer, from afar.
     Peer(Arc<Peer>),
     /// A cluster behind SSH or HTTPS.
@@ -73,7 +75,7 @@ impl Door {
     /// The same destination, without its connection.
     pub(crate) fn unconnected(&self) -> Self {
         match self {
-            Door::Unix(_) => self.clone(),
+            Door::Unix(_) | Door::Task(_) => self.clone(),
             Door::Endpoints(dialer) => Self::endpoints(dialer.all.clone(), dialer.cluster),
             Door::Peer(peer) => Self::remote(peer.context.as_deref(), peer.address.as_deref()),
         }
@@ -107,7 +109,7 @@ impl Door {
     /// Opens one connection.
     pub(crate) async fn open(&self) -> Result<Box<dyn Duplex>, Failed> {
         match self {
-            Door::Unix(path) => match UnixStream::connect(path).await {
+            Door::Unix(path) | Door::Task(path) => match UnixStream::connect(path).await {
                 Ok(stream) => Ok(Box::new(stream)),
                 Err(error) => Err(unreachable(path, &error).into()),
             },
@@ -135,7 +137,7 @@ impl Door {
     pub(crate) fn local(&self) -> Option<&Path> {
         match self {
             Door::Unix(path) => Some(path),
-            Door::Peer(_) | Door::Endpoints(_) => None,
+            Door::Task(_) | Door::Peer(_) | Door::Endpoints(_) => None,
         }
     }
 }

@@ -114,6 +114,17 @@ pub fn map_large_allocations(bytes: i32) {
     let _ = bytes;
 }
 
+/// Starts to write a file's dirty pages to its device, and may wait for that. It flushes no cache.
+pub fn write_back(file: std::os::fd::BorrowedFd<'_>, waits: bool) -> std::io::Result<()> {
+    let wait = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    let flags = libc::SYNC_FILE_RANGE_WRITE | if waits { wait } else { 0 };
+    // SAFETY: takes an open descriptor and three numbers.
+    match unsafe { libc::sync_file_range(std::os::fd::AsRawFd::as_raw_fd(&file), 0, 0, flags) } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
 /// Gives back the pages below the ones that this process's stack is in now: it was deeper.
 fn give_depth_back() {
     /// Deeper than any call of ours, and less than the kernel keeps free below a stack.

@@ -148,20 +148,20 @@ impl<'a> Applier<'a> {
         entry: &Entry,
         archive: &mut Archive<R>,
     ) -> Result<(), Stop> {
+        let mut writer = crate::volume::holes::SparseWriter::new(
+            file.as_fd(),
+            self.options.form == Form::Volume,
+        );
         loop {
             let read = archive.read_content(&mut self.piece)?;
             if read == 0 {
                 break;
             }
-            let mut rest = self.piece.get(..read).unwrap_or_default();
-            while !rest.is_empty() {
-                match rustix::io::write(file, rest) {
-                    Ok(written) => rest = rest.get(written..).unwrap_or_default(),
-                    Err(Errno::INTR) => {}
-                    Err(source) => return Err(Flaw::System { action: "write", source }.into()),
-                }
-            }
+            writer
+                .append(self.piece.get(..read).unwrap_or_default())
+                .map_err(Flaw::in_step("write"))?;
         }
+        writer.finish().map_err(Flaw::in_step("write"))?;
         self.done.files += 1;
         self.done.bytes += entry.size;
         let mut mode = entry.mode;

@@ -9,6 +9,7 @@ mod baseline;
 mod chunks;
 pub mod edits;
 mod frames;
+pub(crate) mod holes;
 pub mod outdated;
 pub mod ownership;
 mod receive;

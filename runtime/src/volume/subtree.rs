@@ -17,8 +17,8 @@ use super::{Archiver, ownership};
 
 /// The name of a single file in its archive.
 const FILE_NAME: &str = "content";
-/// A file also needs an inode, and ext4 has one for each 16 KiB.
-pub const ENTRY_BYTES: u64 = 16 << 10;
+/// The least that a file takes: a block and an inode.
+pub const ENTRY_BYTES: u64 = 4096 + 256;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Size {
@@ -70,18 +70,25 @@ pub(super) fn parent<'a>(root: BorrowedFd<'_>, path: &'a str) -> io::Result<(Own
     Ok((open_at(root, above, OFlags::DIRECTORY)?, name))
 }
 
+/// A file's length without its holes.
+fn stored_bytes(stat: &rustix::fs::Stat) -> u64 {
+    stat.st_size.min(stat.st_blocks.saturating_mul(512)).cast_unsigned()
+}
+
 pub fn measure(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<Size>> {
     let Some(top) = open(root, path)? else { return Ok(None) };
     if kind(&top)?.is_file() {
-        return Ok(Some(Size { bytes: top.metadata()?.len(), entries: 1, is_file: true }));
+        return Ok(Some(Size { bytes: stored_bytes(&fstat(&top)?), entries: 1, is_file: true }));
     }
     let mut size = Size::default();
     tree::walk(top.as_fd(), &mut |entry| {
-        if let Entry::Enter(_, found) | Entry::File(_, found, ..) | Entry::Special(_, found) = entry
-        {
-            (size.bytes, size.entries) =
-                (size.bytes.saturating_add(found.size.max(ENTRY_BYTES)), size.entries + 1);
-        }
+        let bytes = match entry {
+            Entry::File(.., stat) => stored_bytes(&stat),
+            Entry::Enter(..) | Entry::Special(..) => 0,
+            Entry::Leave(_) | Entry::HardLink(..) => return Ok(()),
+        };
+        (size.bytes, size.entries) =
+            (size.bytes.saturating_add(bytes.max(ENTRY_BYTES)), size.entries + 1);
         Ok(())
     })?;
     Ok(Some(size))

@@ -273,6 +273,19 @@ fn removal_spares_what_is_shared_and_what_is_held() {
 }
 
 #[test]
+fn a_fetch_keeps_the_layers_of_a_removed_image_until_it_ends() {
+    let shelf = Shelf::new();
+    let images = shelf.open();
+    load(&images, &[&one()], &["base"]);
+    let wanted = [Digest::of(&one()), Digest::of(&two())];
+    let kept = images.keep_layers(&wanted);
+    images.remove("base", false).unwrap();
+    assert_eq!(wanted.map(|layer| images.has_layer(&layer)), [true, false]);
+    drop(kept);
+    assert_eq!(shelf.count("layers"), 0);
+}
+
+#[test]
 fn layers_of_a_removed_image_wait_for_who_ran_before_the_restart() {
     let shelf = Shelf::new();
     let images = shelf.open();

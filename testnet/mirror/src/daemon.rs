@@ -3,12 +3,14 @@
 //! Only the process, FUSE and encryption are left out.
 
 mod application;
+mod checkpoints;
 mod cluster;
 mod disk;
 mod executor;
 mod machine;
 mod network;
 mod rounds;
+mod store;
 #[cfg(test)]
 mod tests;
 

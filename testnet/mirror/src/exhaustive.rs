@@ -1,4 +1,4 @@
-//! A bounded check with stateright, on three hosts.
+//! A bounded check with stateright, on three hosts, or on two and a tie-breaker.
 //!
 //! From each critical moment, the hosts take their pending steps in a fixed order. A *deviation* is
 //! any other step: a reordering, a write or a fault. All runs with at most so many are checked.
@@ -32,13 +32,33 @@ pub fn explore(deviations: u8, mutant: Option<Mutant>) -> Result<usize, Vec<Step
     }
 }
 
+fn after(world: &World, steps: &[Step], seconds: u32) -> World {
+    let mut world = world.clone();
+    steps.iter().for_each(|step| world.step(*step));
+    world.run(seconds);
+    world
+}
+
+/// Each with the number of seconds that may pass after it.
+fn moments_with_tiebreaker() -> [(World, u8); 4] {
+    let cut = [Step::Toggle((0, 1)), Step::Toggle((1, 0))];
+    let apart = after(&after(&World::pair(), &[Step::Write(0)], 0), &cut, 0);
+    let unwatched = after(&apart, &[Step::Disconnect((0, 1)), Step::ToggleStore(1)], 8);
+    let (second, read) = (Step::Wait(1000), Step::Call((0, false)));
+    let late = after(&apart, &[Step::ToggleStore(0)], 8);
+    [
+        // Both hosts ask it at once.
+        (after(&late, &[Step::ToggleStore(0), second, read, read, second], 0), 1),
+        // The primary has gone on with its vote, which the replica has not seen.
+        (after(&unwatched, &[Step::ToggleStore(1)], 0), 2),
+        // That replica returns.
+        (after(&unwatched, &[Step::ToggleStore(1), cut[0], cut[1]], 0), 1),
+        // The primary hands over.
+        (after(&World::pair(), &[Step::Write(0), Step::Move(1)], 0), 1),
+    ]
+}
+
 fn critical_moments() -> [World; 6] {
-    let after = |world: &World, steps: &[Step], seconds| {
-        let mut world = world.clone();
-        steps.iter().for_each(|step| world.step(*step));
-        world.run(seconds);
-        world
-    };
     let (healthy, cut) = (World::new(3, 2), [Step::Toggle((0, 1)), Step::Toggle((1, 0))]);
     let writing = after(&healthy, &[Step::Write(0)], 0);
     let degraded = after(&writing, &cut, 2);
@@ -75,11 +95,12 @@ impl Model for Bounded {
     type Action = (Step, u8);
 
     fn init_states(&self) -> Vec<State> {
-        let start = |mut world: World| {
+        let start = |(mut world, waits): (World, u8)| {
             world.mutant = self.mutant;
-            State { world, deviations: self.deviations, waits: 1 }
+            State { world, deviations: self.deviations, waits }
         };
-        critical_moments().map(start).into()
+        let others = critical_moments().map(|world| (world, 1));
+        others.into_iter().chain(moments_with_tiebreaker()).map(start).collect()
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Self::Action>) {
@@ -89,6 +110,10 @@ impl Model for Bounded {
         if state.deviations > 0 {
             steps.extend(world.messages.first().map(|_| Step::Lose(0)));
             steps.extend(world.streams.keys().copied().map(Step::Disconnect));
+            if let Some(store) = &world.store {
+                steps.extend(store.lanes().map(Step::FailCall));
+                steps.extend([Step::RestoreStore, Step::EmptyStore]);
+            }
             for (node, host) in world.hosts.iter().enumerate() {
                 steps.extend([
                     Step::PowerCut(node),

@@ -9,6 +9,7 @@ mod daemon;
 mod exhaustive;
 mod host;
 mod random;
+mod store;
 #[cfg(test)]
 mod tests;
 mod world;
@@ -32,4 +33,9 @@ pub enum Mutant {
     OverwritesDivergedCopy,
     ReconnectSkipsResend,
     ForgetsVotes,
+    /// The tie-breaker lets a second writer replace an object.
+    StoreIgnoresCondition,
+    /// No time seems to pass while the tie-breaker is restored, so the hosts keep trusting it.
+    RestoreKeepsTrust,
+    EmptiedStoreKeepsIncarnation,
 }

@@ -14,16 +14,19 @@ const WRITES_MAX: u32 = u128::BITS - 1;
 /// Returns how many writes were acknowledged.
 pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Result<u32, Violation> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let count = [2, 3, 3, 3, 4, 5][rng.random_range(0..6)];
-    let mut world = World::new(count, rng.random_range(2..=count.min(3)));
+    let count = [2, 2, 2, 3, 3, 3, 4, 5][rng.random_range(0..8)];
+    let mut world = match count == 2 && rng.random_ratio(3, 4) {
+        true => World::pair(),
+        false => World::new(count, rng.random_range(2..=count.min(3))),
+    };
     world.mutant = mutant;
     // Each run leaves out some kinds of fault, so that the others get further.
-    let (kinds, calm) = (rng.random::<u16>(), rng.random_range(40..400));
+    let (kinds, calm) = (rng.random::<u32>(), rng.random_range(40..400));
     for _ in 0..STEPS {
         let (node, other) = (rng.random_range(0..count), rng.random_range(0..count));
         let message = rng.random_range(0..=world.messages.len());
         let kind = rng.random_range(0..calm);
-        let step = match Some(kind).filter(|kind| *kind >= 16 || (kinds >> kind) & 1 == 1) {
+        let step = match Some(kind).filter(|kind| *kind >= 20 || (kinds >> kind) & 1 == 1) {
             Some(0..=2) => Step::Lose(message),
             Some(3) => Step::Repeat(message),
             Some(4 | 5) => Step::Toggle((node, other)),
@@ -35,6 +38,10 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Result<u32, Violation> {
             Some(12) if count == 2 && rng.random_ratio(1, 5) => Step::Force(node),
             Some(13 | 14) => Step::Disconnect((node, other)),
             Some(15) => Step::Wait(rng.random_range(0..6000)),
+            Some(16) => Step::FailCall((node, rng.random())),
+            Some(17) => Step::ToggleStore(node),
+            Some(18) if rng.random_ratio(1, 3) => Step::RestoreStore,
+            Some(19) if rng.random_ratio(1, 3) => Step::EmptyStore,
             _ if world.writes < WRITES_MAX && rng.random_ratio(1, 8) => Step::Write(node),
             _ => world.pending().choose(&mut rng).copied().unwrap_or(Step::Wait(700)),
         };
@@ -47,6 +54,7 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Result<u32, Violation> {
 
 fn recover(world: &mut World) {
     world.blocked.clear();
+    world.without_store.clear();
     world.run(40);
     let Some(record) = world.checker.newest().cloned() else { return };
     let is_intact = |(node, incarnation): &(&usize, &u64)| {

@@ -1,4 +1,4 @@
-//! The protocol passes both checks, and each injected bug fails them.
+//! The protocol passes both checks, and the injected bugs fail them.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use mirror_core::Input;
 use crate::world::{Step, World};
 use crate::{Mutant, Violation, explore, simulate};
 
-const MUTANTS: [Mutant; 10] = [
+const MUTANTS: [Mutant; 13] = [
     Mutant::ConfirmsWithoutSync,
     Mutant::TimeoutReleasesFlush,
     Mutant::JoinsWithoutResync,
@@ -18,6 +18,9 @@ const MUTANTS: [Mutant; 10] = [
     Mutant::OverwritesDivergedCopy,
     Mutant::ReconnectSkipsResend,
     Mutant::ForgetsVotes,
+    Mutant::StoreIgnoresCondition,
+    Mutant::RestoreKeepsTrust,
+    Mutant::EmptiedStoreKeepsIncarnation,
 ];
 
 #[test]
@@ -34,13 +37,15 @@ fn no_two_deviations_violate_an_invariant() {
 }
 
 #[test]
-fn the_simulation_catches_every_mutant() {
+fn the_simulation_catches_the_mutants_that_need_no_exact_race() {
     let is_caught = |mutant| {
         (0..5000).any(|seed| {
             simulate(seed, Some(mutant)).is_err_and(|violation| violation != Violation::Stuck)
         })
     };
-    assert_eq!(Vec::from_iter(MUTANTS.into_iter().filter(|mutant| !is_caught(*mutant))), []);
+    // Two writes to the store almost never overlap at random. The model checker makes them.
+    let likely = MUTANTS.into_iter().filter(|mutant| *mutant != Mutant::StoreIgnoresCondition);
+    assert_eq!(Vec::from_iter(likely.filter(|mutant| !is_caught(*mutant))), []);
 }
 
 #[test]
@@ -67,4 +72,17 @@ fn a_primary_on_a_restored_disk_gets_its_writes_back() {
     world.run(20);
     assert_eq!(world.checker.violation, None);
     assert_eq!([world.hosts[0].disk, world.hosts[1].disk], [0b11; 2]);
+}
+
+#[test]
+fn a_winner_that_has_lost_its_disk_does_not_vouch_for_a_restored_tiebreaker() {
+    let mut world = World::pair();
+    let cut = [Step::Toggle((0, 1)), Step::Toggle((1, 0)), Step::ToggleStore(1)];
+    cut.into_iter().chain([Step::Write(0)]).for_each(|step| world.step(step));
+    world.run(8);
+    let loss = [Step::RestoreStore, Step::ReplaceDisk(0)];
+    loss.into_iter().chain(cut).for_each(|step| world.step(step));
+    world.run(60);
+    assert_eq!(world.checker.violation, None);
+    assert!(world.hosts.iter().all(|host| host.term.is_none()));
 }

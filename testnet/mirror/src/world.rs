@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use mirror_core::{
     Acceptor, Effect, Era, Goal, Input, Message, Millis, PROMOTE_AFTER, Progress, Record, Stored,
+    TRUST_FOR, TiebreakerUse,
 };
 
 use crate::checker::Checker;
 use crate::host::{Frame, Host, Id, Stream, Writes};
+use crate::store::{Lane, Store};
 use crate::{Mutant, Violation};
 
 /// From one host to another.
@@ -37,6 +39,13 @@ pub enum Step {
     /// The primary and its copies should be on this host and the following ones.
     Move(Id),
     Force(Id),
+    /// The next step of a call to the tie-breaker.
+    Call(Lane),
+    FailCall(Lane),
+    /// Starts or ends a partition between a host and the tie-breaker.
+    ToggleStore(Id),
+    RestoreStore,
+    EmptyStore,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -45,6 +54,9 @@ pub(crate) struct World {
     pub(crate) messages: Vec<(Path, Arc<Message<Id>>)>,
     pub(crate) streams: BTreeMap<Path, Stream>,
     pub(crate) blocked: BTreeSet<Path>,
+    pub(crate) store: Option<Store>,
+    /// The hosts that do not reach it.
+    pub(crate) without_store: BTreeSet<Id>,
     pub(crate) checker: Checker,
     pub(crate) mutant: Option<Mutant>,
     pub(crate) writes: u32,
@@ -65,6 +77,8 @@ impl World {
             messages: Vec::new(),
             streams: BTreeMap::new(),
             blocked: BTreeSet::new(),
+            store: None,
+            without_store: BTreeSet::new(),
             checker: Checker::default(),
             mutant: None,
             writes: 0,
@@ -75,6 +89,13 @@ impl World {
         world.run(4);
         world.step(Step::Write(0));
         world.run(1);
+        world
+    }
+
+    /// The same on two hosts, for which a tie-breaker votes.
+    pub(crate) fn pair() -> Self {
+        let mut world = Self { store: Some(Store::default()), ..Self::new(2, 2) };
+        world.run(3);
         world
     }
 
@@ -97,6 +118,10 @@ impl World {
             primary: self.home,
             holders: first(self.copies),
             voters: first(if count < 3 { 0 } else { 3 }),
+            tiebreaker: self
+                .store
+                .as_ref()
+                .map_or(TiebreakerUse::Unused, |_| TiebreakerUse::Wanted),
             min_copies: 1,
         }
     }
@@ -104,6 +129,7 @@ impl World {
     /// The steps that need neither time nor a fault.
     pub(crate) fn pending(&self) -> Vec<Step> {
         let mut all: Vec<_> = (0..self.messages.len()).map(Step::Deliver).collect();
+        all.extend(self.store.iter().flat_map(Store::lanes).map(Step::Call));
         for (path, stream) in &self.streams {
             let is_broken = stream.is_closed || self.is_blocked(*path);
             all.extend(stream.confirmations.front().map(|_| Step::Confirm(*path)));
@@ -225,12 +251,39 @@ impl World {
                 let number = self.checker.newest()?.version.0.0 + 1;
                 self.input(node, Input::Force(number));
             }
+            Step::Call(lane) if !self.without_store.contains(&lane.0) => {
+                let is_exclusive = !self.has(Mutant::StoreIgnoresCondition);
+                let (version, vote) = self.store.as_mut()?.advance(lane, is_exclusive)?;
+                self.input(lane.0, Input::Answer(version, vote));
+            }
+            Step::Call(lane) | Step::FailCall(lane) => self.store.as_mut()?.fail(lane),
+            Step::ToggleStore(node) => {
+                _ = self.without_store.remove(&node) || self.without_store.insert(node);
+            }
+            Step::RestoreStore => {
+                self.store.as_mut()?.restore();
+                self.messages.clear();
+                if !self.has(Mutant::RestoreKeepsTrust) {
+                    (0..self.hosts.len()).for_each(|node| self.tick(node, TRUST_FOR));
+                }
+            }
+            Step::EmptyStore => {
+                let is_new = !self.has(Mutant::EmptiedStoreKeepsIncarnation);
+                let store = self.store.as_mut()?;
+                store.restore();
+                store.incarnation += u64::from(is_new);
+            }
         }
         Some(())
     }
 
     fn tick(&mut self, node: Id, time: Millis) {
         self.host(node).now += time;
+        let reached = self.store.as_ref().filter(|_| !self.without_store.contains(&node));
+        let tiebreaker = reached.map(|store| store.incarnation);
+        if self.hosts[node].machine.tiebreaker() != tiebreaker {
+            self.input(node, Input::Tiebreaker(tiebreaker));
+        }
         self.input(node, Input::Goal(self.goal()));
     }
 
@@ -245,6 +298,7 @@ impl World {
             _ => {}
         }
         self.nonce += 137;
+        self.store.iter_mut().for_each(|store| store.forget(node));
         self.hosts[node] = Arc::new(Host::boot(node, now, self.nonce, saved, disk));
         self.streams.retain(|(from, to), stream| {
             stream.is_closed |= *to == node;
@@ -330,6 +384,9 @@ impl World {
                 }
                 Effect::Send(to, _) if self.blocked.contains(&(node, to)) => {}
                 Effect::Send(to, message) => self.messages.push(((node, to), message.into())),
+                Effect::Ask(question) => {
+                    self.store.iter_mut().for_each(|store| store.ask(node, question.clone()));
+                }
             }
         }
         let tenure = host.machine.tenure();

@@ -32,22 +32,24 @@ LOOP_MAJOR = 7
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
-# Arguments: the host's name, directory and device. A user namespace may mount /proc only if an
-# uncovered one exists, hence /run/proc. As init, `cat` reaps orphans by ignoring SIGCHLD, and its
-# exit kills the host. The host therefore cannot outlive the script.
+# Arguments: the host's name, directory, device and mount options. A user namespace may mount /proc
+# only if an uncovered one exists, hence /run/proc. As init, `cat` reaps orphans by ignoring
+# SIGCHLD, and its exit kills the host. The host therefore cannot outlive the script.
 INIT = """
 hostname "$1"
 mount -t tmpfs -o mode=755 tmpfs /run
 mkdir /run/proc
 mount -t proc proc /run/proc
 mount --bind "$2/boot_id" /proc/sys/kernel/random/boot_id
-mount -o loop,noinit_itable "$3" "$2/disk"
+mount -o "$4" "$3" "$2/disk"
 echo booted
 exec env --ignore-signal=CHLD cat
 """
 
 
 class Host(Agent):
+    mount_options = "loop,noinit_itable"
+
     def __init__(self, binary: Path, scratch: Path, number: int, disk_bytes: int) -> None:
         name = f"n{number}"
         super().__init__(binary, scratch / name, name, CAPACITY)
@@ -66,6 +68,9 @@ class Host(Agent):
         self.cleanup = ExitStack()
         self._init: subprocess.Popen[str] | None = None
         self.disk.mkdir()
+        self._create_disk(disk_bytes)
+
+    def _create_disk(self, disk_bytes: int) -> None:
         with self.disk_image.open("wb") as image:
             image.truncate(disk_bytes)
         run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=16", self.disk_image)
@@ -78,8 +83,9 @@ class Host(Agent):
         """Create the namespaces, mount the disk and connect the network. Starts no agent."""
         (self.directory / "boot_id").write_text(f"{uuid.uuid4()}\n")
         unshare = ["unshare", "--net", "--pid", "--uts", "--mount-proc", "--kill-child"]
+        arguments = [self.name, str(self.directory), str(self.device), self.mount_options]
         init = subprocess.Popen(
-            [*unshare, "sh", "-ec", INIT, "sh", self.name, self.directory, self.device],
+            [*unshare, "sh", "-ec", INIT, "sh", *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

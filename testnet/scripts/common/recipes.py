@@ -151,6 +151,11 @@ PYTHON = Recipe(
     config={"Env": [PATH, "LANG=C.UTF-8"], "Cmd": ["python3"]},
 )
 
+DJANGO = Recipe(
+    packages=["python3-django", "python3-psycopg2", "gunicorn"],
+    config={"Env": [PATH, "LANG=C.UTF-8"], "Cmd": ["python3"]},
+)
+
 # Debian's JRE includes the compiler module, so `java File.java` works.
 JVM = Recipe(
     packages=["openjdk-17-jre-headless"],
@@ -203,6 +208,7 @@ RECIPES = {
     "postgres": POSTGRES,
     "redis": REDIS,
     "python": PYTHON,
+    "django": DJANGO,
     "jvm": JVM,
     "sshd": SSHD,
     "prometheus": PROMETHEUS,

@@ -39,6 +39,7 @@ def call_route(node: Node, route: str, token: str | None, name: str, job: Json) 
     entry = ROUTES[route]
     method, path = route.split()
     path = path.replace("{verb}", "stats" if method == "GET" else "resume")
+    path = path.replace("{rollout}", "0")
     path = re.sub(r"\{\w+\}", name.replace("/", "%2F"), path) + entry.query
     body = entry.body(job) if callable(entry.body) else entry.body
     return https(node, method, path, token, body)
@@ -214,7 +215,7 @@ def test_every_route_and_role(mesos: Mesos) -> None:
     def check(route: str) -> None:
         name = "missing.invalid" if "/registries/" in route else "missing"
         for caller in CALLERS:
-            if (route, caller) == ("POST /v1/down", "admin"):
+            if caller == "admin" and route in ("POST /v1/down", "POST /v1/cluster/stop"):
                 continue
             reply = call_route(node, route, tokens.get(caller), name, job)
             if caller in ROUTES[route].callers:

@@ -27,14 +27,17 @@ PORT = 8080
 SECONDS = 60
 CHECKS = "not_a_server_error,content_type_conformance,response_schema_conformance"
 EXCLUDED = (
-    # These would stop or uncordon the agent.
+    # These would stop, reboot or uncordon the node.
     "shut_down",
+    "stop_cluster",
+    "start_reboot",
     "update_node",
     # These would dial generated addresses.
     "add_address",
     "add_alert",
     "configure_syslog",
     "seek_members",
+    "set_tiebreaker",
     "configure_backups",
     "list_backups",
     "inspect_backup",

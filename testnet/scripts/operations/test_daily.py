@@ -119,7 +119,9 @@ def test_drain_waits_for_ready_replacements(cluster):
         wait_until_ready(n1, "web", 2)
     assert n1.running_on("web") == ["n2", "n2"]
 
-    result = n1.cli("node", "drain", "n2", "--wait")
+    result = n1.cli("node", "drain", "n2", "--wait", check=False)
+    # The database stays with its volume, so the host is not safe to turn off.
+    assert result.returncode == 1
     assert n1.json("inspect", "web")[0]["ready"] == 2
     assert "n2" not in n1.running_on("web")
     assert n2.running_on("database") == ["n2"]

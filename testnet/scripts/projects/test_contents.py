@@ -1,10 +1,8 @@
-"""What the project's volume keeps, what each service sees of it, and how it grows."""
+"""What the project's volume keeps, and what each service sees of it."""
 
-from ..common import run, wait_until
+from ..common import run
 from ..compose.steps import eventually, home_project, names_of, service
-from .steps import TIMEOUT, append, contents, project_volume, running
-
-GIB = 1 << 30
+from .steps import append, contents, project_volume, running
 
 
 def test_down_deletes_only_what_docker_would(cluster):
@@ -93,7 +91,7 @@ def test_a_service_sees_only_its_own_mounts(cluster):
     assert project.sh("inner", "ls -A /mnt") == "edit"
 
 
-def test_the_cluster_default_gives_new_projects_a_volume_that_grows(cluster):
+def test_the_cluster_default_gives_new_projects_an_elastic_volume(cluster):
     old, new = (home_project(cluster, name) for name in ("old", "new"))
     for project in (old, new):
         project.define({"db": service(volumes=["db:/db"])}, volumes={"db": None})
@@ -104,17 +102,7 @@ def test_the_cluster_default_gives_new_projects_a_volume_that_grows(cluster):
     cluster.configure(compose_copies=1)
     volume = project_volume(cluster, new)
     assert set(cluster.volumes()) == {"old_db", volume.name}
-    assert volume.view()["replication"]["size"] == GIB
-
-    def capacity():
-        blocks, block_size = new.sh("db", "stat -fc '%b %S' /db").split()
-        return int(blocks) * int(block_size)
-
-    append(new, "db", ["/db/rows"], "kept")
-    new.sh("db", f"fallocate -l {GIB * 3 // 4} /db/ballast")
-    wait_until("the volume to grow", lambda: capacity() > GIB, TIMEOUT)
-    assert volume.view()["replication"]["size"] == 2 * GIB
-    assert new.sh("db", "cat /db/rows") == "kept"
+    assert volume.view()["replication"]["elastic"]
 
     new.compose("down", "-v")
     eventually("volumes", lambda: set(cluster.volumes()), {"old_db"})

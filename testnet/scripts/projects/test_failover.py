@@ -93,9 +93,11 @@ def failover_problems(host):
 @pytest.mark.fresh_cluster
 def test_loss_of_the_home_has_the_predicted_impact(cluster):
     home, observer, _ = cluster.hosts
-    # These start first, because `no_failover` takes 30 s.
-    plain, pinned = start_plain_project(cluster), start_pinned_project(cluster)
+    # The first project volume stays on the home, and a later one goes to a less loaded node.
     whole = start_surviving_project(cluster)
+    plain, pinned = start_plain_project(cluster), start_pinned_project(cluster)
+    home.cli("volume", "move", project_volume(cluster, pinned).name, home.name)
+    wait_for_services(home, pinned, ["free", "volume", "bind", "absolute"])
     whole.write({"app.conf": "new"})
     whole.compose("restart", "db")
     eventually("starts", lambda: whole.sh("db", "grep -c db /named/starts"), "2")

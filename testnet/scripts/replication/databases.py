@@ -7,7 +7,7 @@ import subprocess
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -15,6 +15,8 @@ from pathlib import Path
 from ..cluster import Cluster
 from ..common import Failure, expect, image_name, run, wait_until
 from ..common.hosts import Host
+from ..compose.steps import new_project
+from ..projects.steps import project_volume
 from ..volumes.steps import RUN
 from .steps import TIMEOUT, Volume
 
@@ -39,14 +41,19 @@ class Database(ABC):
     commit_interval = COMMIT_INTERVAL
 
     def __init__(self, cluster: Cluster) -> None:
+        self.job = self.name
         self.volume = Volume(cluster, self.name)
+        self.is_elastic = False
         self.burst_until = 0.0
         self.acknowledged: list[tuple[int, Host]] = []
         self._ids = itertools.count()
 
     @abstractmethod
     def arguments(self) -> list[str]:
-        """Return the last arguments of `starling run`."""
+        """Return the last arguments of `starling run`. In a project: the image and the command."""
+
+    def environment(self) -> Mapping[str, str]:
+        return {}
 
     @abstractmethod
     def session(self, host: Host) -> AbstractContextManager[Execute]: ...
@@ -54,10 +61,34 @@ class Database(ABC):
     @abstractmethod
     def check_integrity(self, host: Host) -> None: ...
 
+    def sync_settings(self, host: Host) -> None:  # noqa: B027
+        """Sync what the first start has written, before the first power cut."""
+
     def start(self, home: Host, copies: int, *volume_flags: str) -> None:
         self.volume.create(home, *volume_flags, copies=copies, size=self.size)
         flags = ["-p", f"{self.port}:{self.port}", "-v", f"{self.name}:{self.directory}"]
+        flags += [f"--env={name}={value}" for name, value in self.environment().items()]
         home.cli(*RUN, "-d", "--name", self.name, "--replicas", "1", *flags, *self.arguments())
+
+    def start_as_project(self, home: Host, copies: int, *volume_flags: str) -> None:
+        """Like `start`, but on the elastic volume of a Compose project."""
+        cluster, (image, *command) = self.volume.cluster, self.arguments()
+        project = new_project(cluster, self.name, home)
+        server = {
+            "image": image,
+            "command": [word.replace("$", "$$") for word in command],
+            "environment": self.environment(),
+            # Only the server's own node may answer, so that a commit shows where it ran.
+            "ports": [{"target": self.port, "published": self.port, "mode": "host"}],
+            "volumes": [f"data:{self.directory}"],
+            "restart": "always",
+        }
+        project.define({"server": server}, volumes={"data": None})
+        project.up(f"--copies={copies}")
+        self.job, self.is_elastic = f"{self.name}-server", True
+        self.volume = project_volume(cluster, project)
+        if volume_flags:
+            home.cli("volume", "update", self.volume.name, *volume_flags)
 
     def write_until(self, stop: threading.Event, host: Host) -> None:
         interval = self.commit_interval
@@ -79,6 +110,14 @@ class Database(ABC):
         yield
         rows = [row for row, server in self.acknowledged if row > first and server == host]
         expect(f"rows that {host.name} acknowledged", rows, [])
+
+    @contextmanager
+    def writers(self) -> Iterator[set[str]]:
+        """After the block, the set names each host that acknowledged a commit begun in it."""
+        first = next(self._ids)
+        names: set[str] = set()
+        yield names
+        names.update(server.name for row, server in self.acknowledged if row > first)
 
     def wait_for_commit(self, avoiding: Host | None = None) -> Host:
         """Wait for a commit that starts after this call, and return the host that made it."""
@@ -126,15 +165,17 @@ class Postgres(Database):
     directory = "/var/lib/postgresql/data"
     process = "postgres"
 
-    @classmethod
-    def sync_settings(cls, host: Host) -> None:
+    def sync_settings(self, host: Host) -> None:
         """The image's entrypoint edits this file without syncing it."""
-        host.cli("exec", cls.name, "sync", f"{cls.directory}/pg_hba.conf")
+        host.cli("exec", self.job, "sync", f"{self.directory}/pg_hba.conf")
+
+    def environment(self) -> Mapping[str, str]:
+        return {"POSTGRES_PASSWORD": PASSWORD}
 
     def arguments(self) -> list[str]:
         settings = ["--min_wal_size=32MB", "--max_wal_size=48MB", "--checkpoint_timeout=30s"]
         command = ["postgres", *settings, "--recovery_init_sync_method=syncfs"]
-        return ["-e", f"POSTGRES_PASSWORD={PASSWORD}", image_name("postgres"), *command]
+        return [image_name("postgres"), *command]
 
     @contextmanager
     def session(self, host: Host) -> Iterator[Execute]:
@@ -167,7 +208,7 @@ class Postgres(Database):
 
     def check_integrity(self, host: Host) -> None:
         checks = ["--all", "--install-missing", "--heapallindexed", "--parent-check"]
-        host.cli("exec", self.name, "pg_amcheck", "--username=postgres", *checks)
+        host.cli("exec", self.job, "pg_amcheck", "--username=postgres", *checks)
 
 
 class Sqlite(Database):

@@ -1,9 +1,12 @@
 """The faults of the campaign. Each returns with all hosts powered and connected."""
 
+import errno
+import os
 import random
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from ..common import Failure, expect, run, wait_until
@@ -17,6 +20,11 @@ from .steps import MIB, TIMEOUT, Roles, Volume, mirror_pids, signal_mirror
 BALLAST_MIB = 4
 RESYNC_RATE = "8mbit"
 PROMOTION_DELAY = 10
+# A fixed volume grows by the smallest step, and an elastic one by more than its first size.
+FIXED_GROWTH_MIB = 16
+ELASTIC_GROWTH_MIB = 96
+# More than the space that a node holds back for its elastic volumes.
+OVERFLOW_MIB = 192
 # The hosts with `Hardware` disks, which cost CPU time. Each volume has a copy on one of them.
 FAULTY_HOSTS = 2
 
@@ -27,7 +35,7 @@ def log(message: str) -> None:
 
 def write_ballast(database: Database, primary: Host) -> None:
     ballast = [f"of={database.directory}/ballast", "bs=1M", f"count={BALLAST_MIB}"]
-    primary.cli("exec", database.name, "dd", "if=/dev/urandom", *ballast, "conv=fsync")
+    primary.cli("exec", database.job, "dd", "if=/dev/urandom", *ballast, "conv=fsync")
 
 
 def wait_for_resync(replica: Host, received: int) -> None:
@@ -111,7 +119,7 @@ class Round:
         run("chattr", "-i", image)
 
     def full_disk(self) -> None:
-        """Images are preallocated, so a killed mirror supplies the need to write new records."""
+        """A killed mirror must write new records, even if its images are preallocated."""
         host = self.random.choice(self._hosts)
         log(f"fill the disk of {host.name}")
         with disk_filled(host):
@@ -121,12 +129,48 @@ class Round:
 
     def full_disk_in_resync(self) -> None:
         replica = self.roles.replica
-        log(f"fill the disk of {replica.name}")
-        with disk_filled(replica):
+        with ExitStack() as filled:
             with self._partitioned(replica):
                 write_ballast(self.database, self.roles.primary)
+                log(f"fill the disk of {replica.name}")
+                filled.enter_context(disk_filled(replica))
             self._pause(1, 4)
-            self.database.wait_for_commit()
+            # An elastic volume is full while the disk of any copy is.
+            if not self.database.is_elastic:
+                self.database.wait_for_commit()
+
+    def full_primary_disk(self) -> None:
+        self._write_to_full_disk(self.roles.primary)
+
+    def full_replica_disk(self) -> None:
+        self._write_to_full_disk(self.roles.replica)
+
+    def growth(self) -> None:
+        self._announce("grow the volume")
+        size = self._size()
+        self.roles.primary.cli(*self._growth_command())
+        if not self.database.is_elastic:
+            wait_until("the new size", lambda: self._size() > size, TIMEOUT)
+        self._remove_growth()
+
+    def during_growth(self) -> None:
+        """Cut the power while a file system is resized offline, or while its image fills."""
+        primary, command = self.roles.primary, self._growth_command()
+        files = self.database.volume.files(primary)
+        victims = self.random.choice([[primary], [primary], [self.roles.replica], self._hosts])
+        self._announce("grow the volume")
+        with ThreadPoolExecutor(1) as pool:
+            growing = pool.submit(primary.cli, *command, check=False)
+            if not self.database.is_elastic:
+                wait_until(
+                    "the unmount", lambda: growing.done() or not files.exists(), TIMEOUT, 0.01
+                )
+            self._pause(0, 1.5 if self.database.is_elastic else 0.5)
+            log(f"power off {', '.join(host.name for host in victims)}")
+            power_off_together(victims)
+            for host in victims:
+                host.boot()
+        self._remove_growth()
 
     def damaged_block(self) -> None:
         host = self._holder()
@@ -213,9 +257,37 @@ class Round:
             lambda: not any(node.get("declines") for node in source.listed("nodes")),
         )
         log(f"move to {target.name}")
-        source.cli("volume", "move", "-d", self.database.name, target.name)
+        source.cli("volume", "move", "-d", self.database.volume.name, target.name)
         self._pause(0, 2)
         self._interrupt(self.random.choice([source, target]))
+
+    def checkpoint(self) -> None:
+        """It stays through the later faults, until a rollback uses it."""
+        for name in self._checkpoints():
+            self._ask("volume", "checkpoint", "rm", self.database.volume.name, name)
+        self._interrupt_command(self._mark(f"early-{self.random.getrandbits(32)}"))
+
+    def rollback(self) -> None:
+        """Return to a checkpoint, and then to the state that has all rows."""
+        database, restore = self.database, ["volume", "checkpoint", "restore", "--yes"]
+        volume = database.volume
+        early = next(iter(self._checkpoints(on=self.roles.primary)), None)
+        if not early:
+            for name in self._checkpoints():
+                self._ask("volume", "checkpoint", "rm", volume.name, name)
+            self._ask(*self._mark(early := "early"))
+            database.wait_for_commit()
+        self._ask("stop", database.job)
+        self._ask(*self._mark("late"))
+        for name in (early, "late"):
+            log(f"restore {name}")
+            self._interrupt_command([*restore, volume.name, name])
+            expect("the state is one of the two", self._marked() in (early, "late"), True)
+            self._ask(*restore, volume.name, name)
+            expect("the state", self._marked(), name)
+            self.canary.expect_served(volume.wait_healthy().primary)
+        self._ask("volume", "checkpoint", "rm", volume.name, "late")
+        self._ask("start", database.job)
 
     def last_copy_loss(self) -> None:
         """A majority that has only a stale copy must not run the database."""
@@ -232,6 +304,69 @@ class Round:
             if host != self.roles.primary:
                 raise Failure(f"{host.name} committed without an in-sync copy")
         self.roles.primary.boot()
+
+    def _write_to_full_disk(self, host: Host) -> None:
+        """A fixed volume has reserved its space. An elastic one may fail, but only with ENOSPC."""
+        volume, is_elastic = self.database.volume, self.database.is_elastic
+        overflow = volume.files(self.roles.primary) / "overflow"
+        size = ["bs=1M", f"count={OVERFLOW_MIB if is_elastic else BALLAST_MIB}", "conv=fsync"]
+        self._announce(f"fill the disk of {host.name}")
+        with disk_filled(host):
+            self._pause(0, 2)
+            dd = ["dd", "if=/dev/urandom", f"of={overflow}", "status=none", *size]
+            errors = run(*dd, check=not is_elastic, env={"LC_ALL": "C"}).stderr.splitlines()
+            others = [line for line in errors if not line.endswith(os.strerror(errno.ENOSPC))]
+            expect("errors other than ENOSPC", others, [])
+            self._pause(0.5, 3)
+        log(f"free the disk of {host.name}")
+        (volume.files(self.database.wait_for_commit()) / overflow.name).unlink(missing_ok=True)
+
+    def _ask(self, *command: str) -> None:
+        wait_until(" ".join(command), lambda: self.roles.primary.cli(*command), TIMEOUT, 0.5)
+
+    def _checkpoints(self, on: Host | None = None) -> list[str]:
+        """Return the names of those that were made by hand."""
+        items = self.roles.primary.items("volume", "checkpoint", "ls", self.database.volume.name)
+        own = [item for item in items if not on or on.name in item["nodes"]]
+        return [item["name"] for item in own if not item["is_automatic"]]
+
+    def _mark(self, name: str) -> list[str]:
+        """Write a checkpoint's name to the volume, and return the command that makes it."""
+        volume = self.database.volume
+        (volume.files(self.roles.primary) / "mark").write_text(name)
+        return ["volume", "checkpoint", "create", volume.name, name]
+
+    def _marked(self) -> str:
+        volume = self.database.volume
+
+        def read() -> str:
+            return run("cat", volume.files(volume.wait_healthy().primary) / "mark").stdout
+
+        return wait_until("the mount", read, TIMEOUT)
+
+    def _interrupt_command(self, command: list[str]) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(self._hosts[-1].cli, *command, check=False, timeout=2 * TIMEOUT)
+            self._pause(0, 1.5)
+            self._interrupt(self._holder())
+
+    def _size(self) -> int:
+        return int(self.database.volume.view(self.roles.primary)["replication"]["size"])
+
+    def _growth_command(self) -> list[str]:
+        database = self.database
+        if database.is_elastic:
+            file = [f"of={database.directory}/growth", "bs=1M", f"count={ELASTIC_GROWTH_MIB}"]
+            return ["exec", database.job, "dd", "if=/dev/urandom", *file, "conv=fsync"]
+        size = self._size() + FIXED_GROWTH_MIB * MIB
+        return ["volume", "update", database.volume.name, f"--size={size // MIB}M"]
+
+    def _remove_growth(self) -> None:
+        """The next growth then writes to blocks that the images have released."""
+        database = self.database
+        if database.is_elastic:
+            remove = ["exec", database.job, "rm", "-f", f"{database.directory}/growth"]
+            wait_until("the removal", lambda: database.wait_for_commit().cli(*remove), TIMEOUT)
 
     def _expect_repair(self) -> None:
         """A read, a scrub or the recovery from a power cut is the first to meet the block."""
@@ -322,6 +457,10 @@ WEIGHTS: dict[Callable[[Round], None], int] = {
     Round.write_errors: 1,
     Round.full_disk: 2,
     Round.full_disk_in_resync: 1,
+    Round.full_primary_disk: 2,
+    Round.full_replica_disk: 2,
+    Round.growth: 2,
+    Round.during_growth: 3,
     Round.damaged_block: 4,
     Round.unreadable_block: 4,
     Round.slow_disk: 2,
@@ -334,6 +473,8 @@ WEIGHTS: dict[Callable[[Round], None], int] = {
     Round.during_resync: 2,
     Round.during_promotion: 1,
     Round.during_move: 2,
+    Round.checkpoint: 3,
+    Round.rollback: 2,
     Round.last_copy_loss: 1,
 }
 FAULTS = {fault.__name__: fault for fault in WEIGHTS}

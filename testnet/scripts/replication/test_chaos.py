@@ -18,5 +18,8 @@ def test_databases_lose_no_commit(cluster, seed, size):
         "one_way_partition",
         "during_resync",
         "full_disk",
+        "checkpoint",
+        "during_growth",
+        "rollback",
     ]
     run_campaign(cluster, kinds * size, seed)

@@ -14,6 +14,7 @@ def test_create_export_import_and_rm(cluster):
     client, archive = roles.spare, cluster.scratch / "data.tar"
     replication = volume.view()["replication"]
     assert [replication[key] for key in ("copies", "min_copies", "size")] == [2, 1, 80 * MIB]
+    assert not replication.get("elastic")
     for host in (roles.primary, roles.replica):
         assert host.path(volume.image(host)).stat().st_blocks * 512 >= 80 * MIB
     expect_error(client, "name_taken", "volume", "create", "data", "--copies=2", "--size=64M")

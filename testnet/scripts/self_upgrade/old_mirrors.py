@@ -12,7 +12,7 @@ from ..cluster import Cluster
 from ..common import expect, wait_until
 from ..common.hosts import Host, power_off_together
 from ..replication.chaos import recover
-from ..replication.databases import Database, Postgres
+from ..replication.databases import Database
 from ..replication.disks import Canary
 from ..replication.faults import RESYNC_RATE, wait_for_resync, write_ballast
 from ..replication.steps import TIMEOUT, mirror_pids
@@ -44,7 +44,8 @@ class Mirrors:
     def old_version(self) -> None:
         n1 = self._cluster.first
         recover(self._cluster, self._databases)
-        Postgres.sync_settings(n1)
+        for database in self._databases:
+            database.sync_settings(n1)
         self._canaries = [Canary(database.volume, n1) for database in self._databases]
         self._check(n1)
 

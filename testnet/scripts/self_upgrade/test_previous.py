@@ -15,6 +15,8 @@ from ..projects.steps import wait_for_verdict
 from ..release.binary import Binary
 from ..replication import chaos
 from ..replication.databases import Postgres, Sqlite, clients
+from ..replication.steps import TIMEOUT
+from ..storage.steps import GIB, App, allocated_bytes, capacity
 from ..volumes.steps import expect_error
 from .old_apps import LISTENERS, Apps
 from .old_mirrors import STAGES, Mirrors
@@ -192,6 +194,41 @@ def test_projects_become_revisions_through_power_cuts(cluster, releases):
     steady.compose("down")
     steady.compose("rollback", "--wait", "1")
     assert steady.sh("app", "echo $VERSION $(cat /run/secrets/key)") == "old old"
+
+
+def test_project_volume_becomes_elastic_when_the_upgrade_is_finalized(cluster, releases):
+    n1, app = cluster.first, App(cluster, "shop")
+    roles = app.deploy()
+    holders = [roles.primary, roles.replica]
+    fill = "dd if=/dev/urandom of=/data/table bs=1M count=32 conv=fsync"
+    fingerprint = app.shell(n1, f"{fill}; md5sum /data/table")
+
+    def is_elastic():
+        return bool(app.volume.view()["replication"].get("elastic"))
+
+    assert upgrade(n1, releases.good)["state"] == "complete"
+    expect_no_old_daemons(cluster.hosts)
+    wait_for_state(cluster.hosts, "complete")
+    assert app.volume.wait_healthy() == roles
+    app.expect_on(n1)
+    # The previous release must still be able to serve it.
+    assert not is_elastic()
+    assert capacity(app, n1) <= GIB
+
+    n1.cli("upgrade", "--finalize")
+    eventually("an elastic volume", is_elastic, True)
+    wait_until("a larger file system", lambda: capacity(app, n1) > 3 * GIB, TIMEOUT)
+    wait_until(
+        "the release of the reserved space",
+        lambda: all(allocated_bytes(host, app.volume.image(host)) < GIB // 4 for host in holders),
+    )
+    app.expect_on(n1)
+    app.shell(n1, "fallocate -l 1500M /data/reserved")
+    assert app.volume.wait_healthy() == roles
+    n1.cli("volume", "verify", app.volume.name)
+    n1.cli("volume", "move", app.volume.name, roles.replica.name)
+    app.expect_on(roles.replica)
+    assert app.shell(roles.replica, "md5sum /data/table") == fingerprint
 
 
 def test_each_version_is_the_primary_of_the_other(cluster, releases):

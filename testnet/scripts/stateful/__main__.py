@@ -8,7 +8,7 @@ from pathlib import Path
 from ..common import argument_parser, cache_dir, run_main
 from ..common.venv import venv_python
 from .front_ends import FRONT_ENDS
-from .operations import BACKUPS, MISTAKES, OPERATIONS
+from .operations import BACKUPS, CHECKPOINTS, MISTAKES, OPERATIONS
 from .options import ROUND_STEPS, Options
 
 
@@ -28,7 +28,7 @@ def parse_arguments() -> tuple[Path, Options]:
     add(
         "--without",
         nargs="+",
-        choices=[*OPERATIONS, BACKUPS, MISTAKES, *FRONT_ENDS, *sorted(features)],
+        choices=[*OPERATIONS, BACKUPS, CHECKPOINTS, MISTAKES, *FRONT_ENDS, *sorted(features)],
         metavar="WORD",
         help="leave out operations, front ends or kinds of workload: %(choices)s",
     )

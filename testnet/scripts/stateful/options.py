@@ -1,4 +1,4 @@
-"""The size and scope of a run. CI has the defaults and `--without backups mistakes`."""
+"""The size and scope of a run. CI has the defaults and `--without backups checkpoints mistakes`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

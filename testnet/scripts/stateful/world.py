@@ -29,7 +29,7 @@ Command = Callable[[], object]
 
 # How long a step waits for a result that a fault may prevent. No verdict depends on it.
 PATIENCE = 1.5
-# Each replicated project reserves 1 GiB on two hosts.
+# Space for the copies of several volumes, and for what a host holds back for elastic ones.
 DISK_BYTES = 8 << 30
 # The directory with the files of the workloads.
 PROJECTS = "projects"

@@ -7,10 +7,11 @@ import pytest
 from ..backups.machines import destroy, replace_hosts
 from ..backups.repositories import initialized, install_rclone, s3_repository
 from ..backups.steps import back_up, configure, restore_cluster, wait_for_copies
-from ..common import apt_install, run
+from ..common import apt_install
 from ..compose.shop import REPLICAS, copy_shop, shop_images
 from ..compose.steps import SETUP, eventually, home_project
 from ..network.floating import ADDRESS, only_holder
+from ..projects.steps import wait_for_verdict
 from .customers import expect_orders, ordering
 
 FILES = ["-f", "compose.yaml", "-f", "compose.replicated.yaml"]
@@ -28,19 +29,6 @@ def load_images(cluster):
     """Stands in for a registry. The hosts that replace these have only the backup."""
     for host in cluster.hosts:
         host.cli("image", "load", "-i", shop_images())
-
-
-def wait_for_standby(project, others):
-    """The shipped files and the built images reach a second node a few seconds after `up`."""
-
-    def copied(file):
-        original = project.files / file
-        same = ["-size", f"{original.stat().st_size}c", "-exec", "cmp", "-s", original, "{}", ";"]
-        stores = [host.path(host.data) for host in others]
-        return run("find", *stores, "-xdev", "-type", "f", *same, "-print", check=False).stdout
-
-    files = ["app/shop.py", "db/schema.sql", "proxy/default.conf"]
-    eventually("standby copies", lambda: list(filter(copied, files)), files)
 
 
 @pytest.fixture
@@ -63,13 +51,14 @@ def test_loss_of_one_host_and_of_all(cluster):
     project.files.rmdir()
     copy_shop(project.files.parent)
     project.compose(*FILES, "up", "--wait", "--wait-timeout=120")
+    # The shipped files and the built images reach a second node a few seconds after `up`.
+    wait_for_verdict(cluster.hosts[1], project, survives=True)
     # Only the build needs it, and the backup would save every image that has a name.
     cluster.first.cli("image", "rm", "--all-nodes", BASE_IMAGE)
     configure(cluster.first, initialized(repository))
 
     with ordering() as customers:
         wait_for_copies(cluster, VOLUME)
-        wait_for_standby(project, cluster.hosts[1:])
         customers.wait_for_orders(cluster.first)
         [home] = [host for host in cluster.hosts if host.name in host.running_on("shop-db")]
         destroy(home)

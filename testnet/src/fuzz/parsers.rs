@@ -32,6 +32,11 @@ const VOLUME_FRAMES: [&[u8]; 3] = [
     b"\0\0\0\x13\xa1\x64Hole\xa2\x65start\x07\x63end\x09",
 ];
 
+/// CBOR.
+const CHECKPOINT: &[u8] =
+    b"\xa4\x66format\x01\x65label\xa5\x62id\x07\x64name\x61a\x6cis_automatic\xf4\
+    \x69created_s\x01\x69expires_s\x02\x64size\x1a\0\x40\0\0\x67digests\x82\x82\0\x09\x82\x01\x09";
+
 /// Valid inputs that the fuzzer mutates.
 pub(super) fn seeds() -> Vec<Input> {
     let texts = [
@@ -66,6 +71,11 @@ pub(super) fn seeds() -> Vec<Input> {
             bytes: b"\x01\0\0\0\0\0\0\x10\0\0\0\0\x04data".to_vec(),
         }])
         .chain([Input { kind: Kind::MirrorIntent, bytes: 1_u64.to_le_bytes().repeat(63) }])
+        .chain([Input { kind: Kind::MirrorCheckpoint, bytes: CHECKPOINT.into() }])
+        .chain([Input {
+            kind: Kind::FuseRequest,
+            bytes: [80_u32, 16].into_iter().chain([0; 18]).flat_map(u32::to_ne_bytes).collect(),
+        }])
         .chain(objects::seeds())
         .chain(access::seeds())
         .chain(remote::seeds())

@@ -23,6 +23,12 @@ pub struct Quota {
     /// Copies and tasks, whatever they ask for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tasks: Option<u64>,
+    /// Replicated volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<u64>,
+    /// The sum of their sizes, each counted once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_bytes: Option<u64>,
 }
 
 /// What a namespace has.
@@ -33,6 +39,11 @@ pub struct Usage {
     pub resources: Resources,
     /// How many there are.
     pub tasks: u64,
+    /// Its replicated volumes, and the sum of their sizes.
+    #[serde(default)]
+    pub volumes: u64,
+    #[serde(default)]
+    pub volume_bytes: u64,
 }
 
 impl Usage {
@@ -40,7 +51,7 @@ impl Usage {
     #[must_use]
     pub fn with(self, ask: &Resources, count: u32) -> Self {
         let resources = self.resources.saturating_add(&ask.times(count));
-        Self { resources, tasks: self.tasks.saturating_add(count.into()) }
+        Self { resources, tasks: self.tasks.saturating_add(count.into()), ..self }
     }
 }
 

@@ -39,6 +39,12 @@ pub const LEVEL: u32 = 7;
 /// From this level on, a Compose project has one record, and one node orders its changes.
 pub const PROJECT_LEVEL: u32 = 7;
 
+/// From this level on, project volumes are elastic, and one node admits new replicated volumes.
+pub const ELASTIC_LEVEL: u32 = 7;
+
+/// From this level on, a cluster can have a tie-breaker.
+pub const TIEBREAKER_LEVEL: u32 = 7;
+
 /// The level of the previous release. A running agent below it is disconnected.
 pub const LEVEL_MIN: u32 = 6;
 

@@ -15,7 +15,11 @@ pub struct Replication {
     pub copies: u8,
     /// With fewer copies in sync, writes wait.
     pub min_copies: u8,
+    /// That of the file system.
     pub size: u64,
+    /// Its copies take only the space that the data needs, and their disks limit that.
+    #[serde(default, rename = "elastic", skip_serializing_if = "std::ops::Not::not")]
+    pub is_elastic: bool,
     /// How long a replica may be away before it is rebuilt elsewhere.
     #[serde(default = "default_rebuild_after")]
     pub rebuild_after_s: u32,
@@ -29,6 +33,12 @@ pub const fn default_rebuild_after() -> u32 {
 /// The space that a copy of this size takes, with its checksums.
 pub const fn disk_bytes(size: u64) -> u64 {
     size.saturating_add(size / 512)
+}
+
+/// What a node with elastic volumes holds back of a disk of this size, for the writes that are under way
+/// when the disk fills.
+pub fn cushion_bytes(disk: u64) -> u64 {
+    (disk / 32).clamp(128 << 20, 1 << 30)
 }
 
 /// What the checksums of a copy have revealed, in blocks of 4 KiB.
@@ -69,6 +79,11 @@ pub fn object(id: u64) -> ObjectName {
     ObjectName::new(Kind::Mirror, "", &format!("{id:016x}"))
 }
 
+/// It exists while the cluster has a tie-breaker.
+pub fn tiebreaker_object() -> ObjectName {
+    ObjectName::new(Kind::Tiebreaker, "", "")
+}
+
 /// Where its files are below `DATA/run/volumes`, while it is mounted.
 pub fn directory(id: u64) -> String {
     format!(".mirror-{id:016x}/data")
@@ -84,6 +99,12 @@ pub struct MirrorCopy {
     pub in_sync: BTreeSet<NodeId>,
     pub holders: BTreeSet<NodeId>,
     pub voters: BTreeSet<NodeId>,
+    /// Whether the tie-breaker votes beside those two.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_tiebreaker: bool,
+    /// Why this node cannot use the tie-breaker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiebreaker_error: Option<String>,
     pub is_diverged: bool,
     /// Whether tasks may use it.
     pub is_mounted: bool,
@@ -95,8 +116,22 @@ pub struct MirrorCopy {
     pub damage: Damage,
     /// The rest is set on the primary. This is the size of the file system.
     pub size: u64,
+    /// The space that an elastic volume's data takes, rounded up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed: Option<u64>,
+    /// The copies whose disks are much slower than another's.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub slow: BTreeSet<NodeId>,
     /// The holders and voters that reply, and have all writes if they are holders.
     pub connected: BTreeSet<NodeId>,
     /// The progress of each resync, in percent.
     pub syncing: BTreeMap<NodeId, u8>,
+}
+
+impl MirrorCopy {
+    /// Whether the voters that pass the test can choose a primary, with the tie-breaker if it votes.
+    pub fn has_majority(&self, is_left: impl Fn(&NodeId) -> bool) -> bool {
+        let left = self.voters.iter().filter(|node| is_left(node)).count();
+        2 * (left + usize::from(self.has_tiebreaker)) > self.voters.len()
+    }
 }

@@ -87,6 +87,10 @@ pub enum Kind {
     Origin,
     /// The latest [`Upgrade`](crate::upgrade::Upgrade).
     Upgrade,
+    /// The encrypted address and credentials of the store that votes for replicated volumes.
+    Tiebreaker,
+    /// The latest [`Reboot`](crate::reboot::Reboot), and the progress of each node.
+    Reboot,
 }
 
 impl Kind {
@@ -120,6 +124,8 @@ impl Kind {
             Self::Settings => "settings",
             Self::Origin => "origin",
             Self::Upgrade => "upgrade",
+            Self::Tiebreaker => "tiebreaker",
+            Self::Reboot => "reboot",
         }
     }
 
@@ -134,6 +140,7 @@ impl Kind {
                 | Self::Revision
                 | Self::Backup
                 | Self::Alert
+                | Self::Tiebreaker
         )
     }
 }

@@ -16,9 +16,10 @@ use starling_api::volumes::backups::{BackupState, BackupSummary};
 use super::failed;
 use super::manifest::{FORMAT, Item, Manifest, Source};
 use super::operation::Progress;
-use super::restic::{Restic, memory_file};
+use super::restic::Restic;
 use super::restic_errors::Fault;
 use crate::error::{ErrorKind, ServiceError};
+use runtime::ssh::memory_file;
 
 const MARK: &str = "starling";
 const STATES: [BackupState; 2] = [BackupState::Complete, BackupState::Partial];

@@ -36,6 +36,8 @@ pub(super) fn restorable_kind(name: &ObjectName) -> Option<Kind> {
         Kind::BackupStatus,
         Kind::Origin,
         Kind::Upgrade,
+        Kind::Tiebreaker,
+        Kind::Reboot,
         Kind::AlertState,
         Kind::Retained,
         Kind::Framework,

@@ -166,6 +166,10 @@ impl Backups {
         .map_err(failed)
     }
 
+    pub(crate) async fn repository(&self) -> Option<Repository> {
+        self.configured().await.ok().map(|own| own.settings.repository)
+    }
+
     async fn is_configured(&self, site: &Site) -> bool {
         self.configured()
             .await

@@ -1,15 +1,15 @@
 //! Runs restic 0.14 or later. Credentials reach it by its environment and by files in memory.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
+use std::io;
+use std::os::fd::BorrowedFd;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use gossip_core::id::NodeId;
 use gossip_core::resources::show_bytes;
+use runtime::ssh::{Login, path_of};
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
 use starling_api::volumes::backups::{Backend, Repository};
@@ -27,19 +27,6 @@ use crate::error::ServiceError;
 use crate::host::usage::Space;
 use crate::volumes::fill::RESERVE_BYTES;
 
-const INHERITED: [&str; 11] = [
-    "PATH",
-    "HOME",
-    "TMPDIR",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "no_proxy",
-    "SSL_CERT_FILE",
-    "SSL_CERT_DIR",
-];
 /// restic would retry an unreachable server for a quarter of an hour.
 const OPEN_WITHIN: Duration = Duration::from_secs(45);
 const LIST_WITHIN: Duration = Duration::from_secs(300);
@@ -59,7 +46,7 @@ pub(super) struct Restic {
     node: String,
     env: BTreeMap<String, String>,
     options: Vec<String>,
-    ssh_files: Vec<File>,
+    login: Option<Login>,
     stalled_after: Duration,
     _relay: Option<Relay>,
 }
@@ -97,17 +84,6 @@ impl Saved {
     }
 }
 
-/// How another process reaches an open file of the agent.
-pub(super) fn path_of(file: BorrowedFd<'_>) -> String {
-    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
-}
-
-pub(super) fn memory_file(content: &[u8]) -> io::Result<File> {
-    let mut file = File::from(rustix::fs::memfd_create("backup", rustix::fs::MemfdFlags::CLOEXEC)?);
-    rustix::fs::fchmod(&file, rustix::fs::Mode::RUSR)?;
-    file.write_all(content).and_then(|()| io::Seek::rewind(&mut file)).map(|()| file)
-}
-
 impl Restic {
     pub(super) async fn new(
         agent: &Agent,
@@ -133,8 +109,9 @@ impl Restic {
             ),
             ("RESTIC_PROGRESS_FPS", "1".to_owned()),
         ];
-        let inherited =
-            INHERITED.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        let inherited = mirror::INHERITED
+            .into_iter()
+            .filter_map(|name| Some((name, std::env::var(name).ok()?)));
         let env = inherited
             .chain(own)
             .map(|(name, value)| (name.to_owned(), value))
@@ -145,27 +122,17 @@ impl Restic {
             node: agent.facts.name.clone(),
             env,
             options: Vec::new(),
-            ssh_files: Vec::new(),
+            login: None,
             stalled_after: if is_local { STALLED_AFTER } else { REMOTE_STALLED_AFTER },
             _relay: relay,
         };
-        if let Backend::Sftp(destination) = backend {
-            let mut command =
-                "sftp.command=ssh -oBatchMode=yes -oConnectTimeout=20 -oServerAliveInterval=20"
-                    .to_owned();
-            for (option, text) in [
-                ("IdentityFile", &repository.ssh_key),
-                ("UserKnownHostsFile", &repository.ssh_known_hosts),
-            ] {
-                let Some(text) = text else { continue };
-                let file = memory_file(format!("{text}\n").as_bytes()).map_err(failed)?;
-                command = format!("{command} -o{option}={}", path_of(file.as_fd()));
-                restic.ssh_files.push(file);
-            }
-            restic.options = vec![
-                "--option".to_owned(),
-                format!("{command} -oUpdateHostKeys=no {destination} -s sftp"),
-            ];
+        if let Backend::Sftp { destination, .. } = backend {
+            let (key, known_hosts) = (&repository.ssh_key, &repository.ssh_known_hosts);
+            let login = Login::new(key.as_deref(), known_hosts.as_deref()).map_err(failed)?;
+            let ssh = "ssh -oConnectTimeout=20 -oServerAliveInterval=20";
+            let command = format!("{ssh} {} {destination} -s sftp", login.options.join(" "));
+            restic.options = vec!["--option".to_owned(), format!("sftp.command={command}")];
+            restic.login = Some(login);
         }
         // restic would retry each write to its cache for a minute.
         let is_full =

@@ -97,6 +97,8 @@ impl Backups {
             last_copy_of: Vec::new(),
         };
         let (parents, images) = (repository.parents().await, self.images.list_images().await?);
+        // A release on trial may yet be undone.
+        let _fails_its_volume = self.volumes.await_idle(None).await;
         let mut manifest = self.desired_state(&configured.settings).await?;
         manifest.verify_schedule.clone_from(&repository.health.verify_schedule);
         inventory::add_images(

@@ -15,7 +15,7 @@ use starling_api::types::Complaint;
 
 use super::manifest::{Content, FILE, IMAGE_FILE};
 use super::operation::Progress;
-use super::restic::{Restic, Site, path_of};
+use super::restic::{Restic, Site};
 use super::{Backups, blocking, failed};
 use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::clock::wall_now;
@@ -23,6 +23,7 @@ use crate::host::grants::{Grants, resolve};
 use crate::images::in_store;
 use crate::volumes::fill::{self, Fill, Target};
 use crate::volumes::{Name, directories, subtrees};
+use runtime::ssh::path_of;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Destination {

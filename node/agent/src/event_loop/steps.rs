@@ -126,8 +126,8 @@ pub(crate) struct Running {
     spare: Spare,
     /// Of how many the output is being removed.
     removals: usize,
-    down: Option<(How, oneshot::Sender<()>, Option<Instant>)>,
-    down_too: Vec<oneshot::Sender<()>>,
+    down: Option<(How, crate::store::Exited, Option<Instant>)>,
+    down_too: Vec<crate::store::Exited>,
     /// What follows once it is down.
     then: Ended,
     socket_path: PathBuf,

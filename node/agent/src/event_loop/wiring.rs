@@ -113,6 +113,8 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
             .clone()
             .run_until_cancelled_owned(tasks::pod::refresh(parts.launcher.clone())),
     );
+    let reboots = Box::pin(crate::maintenance::run(parts.agent.clone()));
+    tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(reboots));
     kubernetes::start(&parts.kubernetes);
     tracker.spawn(
         parts
@@ -129,6 +131,7 @@ pub(super) async fn serve(service: Service, frontend: Frontend, mut listeners: L
     while let Some(Some(listener)) = service.shutdown().run_until_cancelled(listeners.recv()).await
     {
         match listener {
+            Listener::Api(socket, caller) => (frontend.serve_api)(&service, socket, caller),
             Listener::Docker(socket, caller) => (frontend.serve_docker)(&service, socket, caller),
             Listener::Pods(socket, pem) => (frontend.serve_pods)(&service, socket, &pem),
             Listener::Executors(socket) => (frontend.serve_executors)(&service, socket),

@@ -195,7 +195,10 @@ impl Order<'_> {
         let documents = documents(manager, &wanted.id, holders, self.tried).await?;
         let images = manager.agent.runtime.images().clone();
         let mut lacked: Vec<Digest> = Vec::new();
-        for diff_id in ImageConfig::parse(&documents.config)?.layers {
+        let layers = ImageConfig::parse(&documents.config)?.layers;
+        // Their present image may be removed meanwhile.
+        let kept = images.keep_layers(&layers);
+        for diff_id in layers {
             let is_brought = brought.iter().any(|layer| layer.staged.diff_id() == diff_id);
             // An empty layer may stand in an image several times.
             if !is_brought && !lacked.contains(&diff_id) && !images.has_layer(&diff_id) {
@@ -220,6 +223,7 @@ impl Order<'_> {
                 images.add_sources(&id, sources);
                 rests.into_iter().flatten().for_each(Rest::remove);
             }
+            drop(kept);
             committed
         })
         .await?;

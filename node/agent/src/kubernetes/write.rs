@@ -337,7 +337,12 @@ impl<'a> Write<'a> {
             let home = stateful::home_of_claim(agent, name).await?;
             kubernetes
                 .volumes
-                .declare_replication(principal, &format!("{namespace}/{name}"), replication, home)
+                .declare_replication(
+                    principal,
+                    &format!("{namespace}/{name}"),
+                    replication,
+                    crate::volumes::Primary::Preferably(home),
+                )
                 .await?;
         }
         let is_changed =

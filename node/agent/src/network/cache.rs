@@ -20,6 +20,7 @@ use super::attachments::Attachments;
 use super::directory::{Directory, Entry, Replica, container, replicas};
 use super::plan::described;
 use super::pods::{are_selectable, has_any};
+use super::withdrawal::holds::Holds;
 use crate::store::{Addresses, Changes, Reader, Watch};
 
 /// The documents that the directory reads, apart from the labels of Pods and Namespaces.
@@ -111,6 +112,7 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
     let is_read = |(name, id): &(Name, String)| match name.collection {
         Collection::Kubernetes(Resource::Pod) => directory.pod_labels.is_stale(reader, id),
         Collection::Kubernetes(Resource::Namespace) => has_any(reader, Resource::NetworkPolicy),
+        Collection::Projects => !Holds::of(reader).0.is_empty(),
         other => COLLECTIONS.contains(&other),
     };
     if changes.has_lagged
@@ -118,6 +120,7 @@ fn update(directory: &mut Directory, reader: Reader<'_>, changes: &Changes) -> O
         || !changes.objects.iter().all(is_document)
         || changes.documents.iter().any(is_read)
         || directory.services.is_empty()
+        || !directory.holds.0.is_empty()
         || !directory.excluded.is_empty()
     {
         return None;

@@ -17,6 +17,7 @@ use gossip_core::overlay::{
     BLOCK_PREFIX, Ipv4Net, OverlayCard, OverlayReport, OverlaySettings, is_entry_node,
 };
 use gossip_core::spec::{JobSpec, UID_LABEL, reference};
+use gossip_core::state::State;
 use runtime::net::Subnet;
 use runtime::net::overlay::{Filter, FixedRange, Readiness};
 use starling_core::Core;
@@ -25,8 +26,10 @@ use super::attachments::{Attachments, is_internal};
 use super::catch_all::Exclusions;
 use super::pods::{self, StoredLabels};
 use super::restrictions::Forbidden;
+use super::withdrawal::holds::Holds;
 use super::{Leaving, acme, floating, policies, ports, selectors};
 use crate::objects::StoredValue;
+use crate::store::layouts::ProjectName;
 use crate::store::{Addresses, Reader};
 
 #[derive(Debug)]
@@ -53,6 +56,7 @@ pub(super) struct Directory {
     /// There are no services, but this node has pods, which need the daemon for the API.
     pub(super) has_only_host_pods: bool,
     pub(super) filter: Filter,
+    pub(super) holds: Holds,
     pub(super) pod_labels: StoredLabels,
     pub(super) exclusions: Exclusions,
     pub(super) forbidden: Forbidden,
@@ -93,6 +97,10 @@ pub(super) struct Entry {
     pub(super) routes: Vec<(Route, Option<StoredValue>)>,
     pub(super) replicas: Vec<Replica>,
     pub(super) selection: Option<runtime::net::overlay::Selection>,
+    /// Its project, while that holds its clients.
+    pub(super) held_by: Option<ProjectName>,
+    /// Whether it has its ports and routes only for that reason.
+    pub(super) is_parked: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -170,7 +178,8 @@ impl Directory {
         let attachments = Attachments::of(reader);
         let excluded = state.excluded_networks(settings.subnet);
         let (range, mut taken) = ((&settings, &excluded[..]), Taken::default());
-        let mut services = job_entries(core, range, &blocks, &attachments, &mut taken);
+        let holds = Holds::of(reader);
+        let mut services = job_entries(core, range, &blocks, (&attachments, &holds), &mut taken);
         let (pods, pod_labels) = pods::of(reader, &services);
         let filter = policies::filter(reader, &pods);
         let selectors = selectors::entries(reader, range, &pods, &mut taken);
@@ -189,6 +198,7 @@ impl Directory {
             forbidden: Forbidden::of(reader),
             has_only_host_pods,
             filter,
+            holds,
             pod_labels,
             own_block: blocks.get(&me).copied(),
             is_removed: state.is_out(&me),
@@ -292,13 +302,23 @@ fn job_entries(
     core: &Core,
     (settings, excluded): (&OverlaySettings, &[Ipv4Net]),
     blocks: &BTreeMap<NodeId, u32>,
-    attachments: &Attachments,
+    (attachments, holds): (&Attachments, &Holds),
     taken: &mut Taken,
 ) -> Vec<Entry> {
     let (state, mut replicas) =
         (core.state(), replicas(core, |_| true, settings, blocks, attachments));
     let jobs = state.services().filter(|(_, spec)| container(spec).is_some()).map(|(job, _)| *job);
+    // A held service keeps its ports and routes while it is stopped.
+    let stopped =
+        state.relevant_jobs().take_while(|_| !holds.0.is_empty()).filter(|(job, intent)| {
+            let spec = state.spec_of(job).filter(|(_, spec)| container(spec).is_some());
+            intent.stopped
+                && !intent.removed
+                && state.job(&State::successor(job)).is_none()
+                && spec.is_some_and(|(_, spec)| holds.project_of(spec).is_some())
+        });
     let jobs: BTreeSet<_> = jobs
+        .chain(stopped.map(|(job, _)| *job))
         .chain(replicas.keys().copied())
         .filter_map(|job| Some((state.job(&job)?.submitted, job)))
         .collect();
@@ -324,7 +344,10 @@ fn job_entries(
         );
         let Some(container) = container(spec) else { continue };
         // A job that is stopping gives up its ports and routes at once.
-        if state.job(&job).is_some_and(|it| it.is_live()) {
+        let is_live = state.job(&job).is_some_and(|it| it.is_live());
+        entry.held_by = holds.project_of(spec);
+        entry.is_parked = !is_live && entry.held_by.is_some();
+        if is_live || entry.is_parked {
             entry.take_entrances(core, &container.networking, taken);
         }
     }
@@ -346,6 +369,8 @@ impl Entry {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             selection: None,
+            held_by: None,
+            is_parked: false,
             jobs: Vec::new(),
             planned: OnceLock::new(),
             address,

@@ -42,7 +42,7 @@ const HELD_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Addresses {
     all: BTreeMap<Ipv4Addr, Vec<Member>>,
     own: Standing,
-    /// It has lost all of two or more peers, so another holder is likelier to serve.
+    /// It has lost all of two or more peers, or the tie-breaker's vote, so another holder is likelier to serve.
     is_alone: bool,
     /// They are the original cluster's.
     is_drill: bool,
@@ -69,7 +69,8 @@ impl Standing {
                 Some(judged) => judged.opinion == Opinion::Dead(Cause::Silent),
                 None => core.state().overlay_settings().metered,
             };
-            return (is_silent && core.is_given_up(node) && core.is_outlasted(node))
+            let is_outlasted = || core.is_given_up(node) && core.is_outlasted(node);
+            return (is_silent && core.has_won_tie().unwrap_or_else(is_outlasted))
                 .then_some(Self::CutOff);
         }
         Some(match card.emptied {
@@ -103,7 +104,8 @@ impl Addresses {
         };
         let lost = state.nodes().filter(|(node, _)| core.is_lost(node)).count();
         Self {
-            is_alone: lost > 1 && lost + 1 == state.nodes().count(),
+            is_alone: lost + 1 == state.nodes().count()
+                && (lost > 1 || core.has_won_tie() == Some(false)),
             all: state.floating_addresses().map(members).collect(),
             is_drill: state.is_drill(),
             own: state.node(&me).and_then(|card| Standing::of(core, &me, card)).unwrap_or_default(),

@@ -16,6 +16,7 @@ use super::directory::{Directory, Entry, Member, Replica};
 use super::{Leaving, NetworkManager, acme, locked};
 use crate::objects::StoredValue;
 use crate::store::host;
+use crate::store::layouts::ProjectName;
 
 /// The values that the last plan decrypted.
 #[derive(Default)]
@@ -82,8 +83,18 @@ pub(super) fn of(
         limited_ports: limited_ports(directory),
         floating: directory.floating.plan(),
         filter: directory.filter.clone(),
+        sealed: (directory.holds.0.iter().filter(|(_, is_sealed)| **is_sealed))
+            .map(|(project, _)| held(directory, |own| own == project))
+            .collect(),
         api_port: *locked(&manager.hub.api_port),
     }
+}
+
+/// The addresses of the services of these held projects.
+fn held(directory: &Directory, is_meant: impl Fn(&ProjectName) -> bool) -> BTreeSet<Ipv4Addr> {
+    let own =
+        directory.services.iter().filter(|entry| entry.held_by.as_ref().is_some_and(&is_meant));
+    own.map(|entry| entry.address).collect()
 }
 
 /// The ingress ports of the services that have no replica here, with the addresses of their nodes.
@@ -180,6 +191,7 @@ fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) ->
         http_port: directory.settings.http_port,
         https_port: directory.settings.https_port,
         routes,
+        held: held(directory, |_| true),
         acme_thumbprint: read(&directory.acme_account).and_then(|it| acme::thumbprint(&it)),
     }
 }

@@ -226,7 +226,9 @@ async fn check(
     }
     let (namespace, name) = (namespace.to_owned(), name.to_owned());
     let check = move |reader: Reader<'_>| {
-        let (directory, me) = (Directory::of(reader), Owner::Job(&namespace, &name, selects));
+        let (mut directory, me) = (Directory::of(reader), Owner::Job(&namespace, &name, selects));
+        // A port may move to another service of a held project.
+        directory.services.retain(|entry| !entry.is_parked || entry.namespace != namespace);
         let (table, visible) =
             (PortTable::of(reader.core, &directory), hides_others.then_some(&*namespace));
         let mut uses: Vec<_> = plain.iter().map(|port| (*port, Use::Plain)).collect();

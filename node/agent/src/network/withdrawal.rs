@@ -4,6 +4,8 @@
 //! each reachable member directly and waits, for a bounded time, until they have updated their
 //! rules. A member that misses this learns of the end as usual.
 
+pub(super) mod holds;
+
 use std::time::Duration;
 
 use axum::Json;

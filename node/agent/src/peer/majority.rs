@@ -13,11 +13,11 @@ use gossip_core::id::NodeId;
 use gossip_core::mirror::MirrorCopy;
 use hyper::Method;
 use starling_api::types::Complaint;
-use starling_core::{Core, is_deciding};
-use tokio::time::timeout;
+use starling_core::Core;
+use tokio::time::{Instant, timeout};
 
 use crate::agent::Agent;
-use crate::error::ServiceError;
+use crate::error::{Gone, ServiceError};
 
 const REPLY_WITHIN: Duration = Duration::from_secs(8);
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(15);
@@ -110,12 +110,11 @@ pub(crate) async fn confirm_new_volume(
     (namespace, name): &(String, String),
 ) -> Result<(), ServiceError> {
     let named = |core: &Core, _| {
-        Vec::from_iter(core.members().into_iter().map(|node| (node, core.node_name(&node))))
+        let all = core.members().into_iter().map(|node| (node, core.node_name(&node)));
+        (Vec::from_iter(all), core.sides())
     };
-    let all = agent.store.look(named).await?;
-    let members = all.iter().map(|(node, _)| *node).collect();
-    let is_enough =
-        |replied: &BTreeSet<NodeId>| is_deciding(&members, |node| replied.contains(node));
+    let (all, sides) = agent.store.look(named).await?;
+    let is_enough = |replied: &BTreeSet<NodeId>| sides.is_deciding(|node| replied.contains(node));
     poll(agent, all, Proof::Records, is_enough).await.map_err(|unreachable| {
         let name = gossip_core::spec::reference(namespace, name);
         let message = format!("{} reaches too few nodes to create the volume {name}", agent.facts.name);
@@ -128,14 +127,38 @@ pub(crate) async fn confirm_new_volume(
 
 /// `volume` is a namespace and a name. One that is not replicated needs no majority.
 pub(crate) async fn confirm(agent: &Agent, volume: (String, String)) -> Result<(), ServiceError> {
-    let key = volume.clone();
-    let all = agent.store.look(move |core, _| voters(core, &key)).await?;
-    if all.is_empty() {
-        return Ok(());
+    let all = current_voters(agent, &volume).await?;
+    let (needed, asked) = (all.len() / 2 + 1, all.clone());
+    match poll(agent, asked, Proof::Reply, |replied| replied.len() >= needed).await {
+        Err(_) if all.is_empty() => Ok(()),
+        Err(_) if have_changed(agent, &volume, &all).await? => {
+            Box::pin(confirm(agent, volume)).await
+        }
+        replies => replies.map_err(|unreachable| no_majority(agent, &volume, &unreachable)),
     }
-    let needed = all.len() / 2 + 1;
-    let replies = poll(agent, all, Proof::Reply, |replied| replied.len() >= needed).await;
-    replies.map_err(|unreachable| no_majority(agent, &volume, &unreachable))
+}
+
+async fn current_voters(
+    agent: &Agent,
+    volume: &(String, String),
+) -> Result<Vec<(NodeId, String)>, Gone> {
+    let volume = volume.clone();
+    agent.store.look(move |core, _| voters(core, &volume)).await
+}
+
+/// Whether the volume has other voters than those that were asked. With a tie-breaker, it is about to.
+pub(crate) async fn have_changed(
+    agent: &Agent,
+    volume: &(String, String),
+    asked: &[(NodeId, String)],
+) -> Result<bool, Gone> {
+    let (began, key) = (Instant::now(), volume.clone());
+    let is_tied =
+        move |core: &Core, _| newest_report(core, &key).is_some_and(|(_, own)| own.has_tiebreaker);
+    while agent.store.look(is_tied.clone()).await? && began.elapsed() < REPLY_WITHIN {
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    Ok(current_voters(agent, volume).await? != asked)
 }
 
 pub(crate) fn no_majority(

@@ -289,6 +289,13 @@ impl Projects {
             Some(_) => self.agent.project(&project).await?,
             None => self.agent.current_project(&project, false).await?,
         };
+        // Otherwise it could start a service on data that is about to be replaced, or end a trial unfinished.
+        self.await_cutover(&project).await?;
+        let removes_all = request.action == Action::Down && request.services.is_none();
+        let ended = match removes_all && record.follow.is_active() {
+            true => Some(self.stop_following(principal, name).await?),
+            false => None,
+        };
         let origin = request.origin.take();
         request.shipped.retain(|service, files| {
             origin.as_ref().is_none_or(|origin| !record.history.has_shipped(origin, service, files))
@@ -298,6 +305,9 @@ impl Projects {
             && request.services.is_none()
             && !request.volumes_of.is_empty();
         let mut report = self.act(principal, project.clone(), request, Cancel::Rollouts).await?;
+        report
+            .notices
+            .extend(ended.map(|_| "the project no longer follows its sources".to_owned()));
         // An `up` on another node may follow at once.
         let reported = self.agent.report_project(&project).await;
         report.notices.extend(reported.err().map(|error| error.one_line()));
@@ -308,7 +318,8 @@ impl Projects {
         }
         // `down -v` leaves no secret behind, and a later project of this name starts at revision 1.
         if ends_project {
-            let forget = |record: &mut ProjectRecord| record.history = Default::default();
+            let forget =
+                |record: &mut ProjectRecord| (record.history, record.guard) = Default::default();
             let forgotten = self.agent.change_project(principal, &project, forget).await;
             report.notices.extend(
                 forgotten.err().map(|error| format!("the history stays: {}", error.one_line())),

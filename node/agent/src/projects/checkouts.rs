@@ -147,6 +147,7 @@ impl Projects {
                 checkout: Checkout { directory, ..Checkout::default() },
                 is_confirmed,
                 commit: None,
+                url: None,
             });
         }
         let all = self.checkouts(project).await?;
@@ -161,7 +162,7 @@ impl Projects {
                         directory,
                         ..Options::default()
                     })));
-            Origin { checkout, is_confirmed, commit: None }
+            Origin { checkout, is_confirmed, commit: None, url: None }
         };
         tokio::task::spawn_blocking(inspect).await.map_err(|_cancelled| Gone)
     }

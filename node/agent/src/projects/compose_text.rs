@@ -132,6 +132,10 @@ impl ComposeText {
                         .for_each(|item| item.clone_from(&report)),
                     UpEvent::Committed { .. }
                     | UpEvent::Removed { .. }
+                    | UpEvent::Step { .. }
+                    | UpEvent::AwaitsFiles { .. }
+                    | UpEvent::Rejected { .. }
+                    | UpEvent::Planned { .. }
                     | UpEvent::Reached { .. } => {}
                     UpEvent::Done => return Ok(all),
                     UpEvent::Failed { service, error } => {

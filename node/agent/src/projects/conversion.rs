@@ -153,12 +153,15 @@ impl Conversion {
             bytes = bytes.saturating_add(size.filter(|_| step.is_inward).unwrap_or_default().bytes);
         }
         let copies = this.request.copies.unwrap_or(1);
+        let groups =
+            Vec::from_iter(this.request.services.values().flat_map(|own| own.spec.groups.clone()));
+        let stays_home = groups.iter().any(|group| group.depends_on_its_node());
         projects
             .reserve(
                 principal,
                 &this.project,
-                this.request.home.node,
-                Reservation { copies, bytes },
+                (this.request.home.node, groups),
+                Reservation { copies, bytes, stays_home },
             )
             .await?;
         Ok(this)

@@ -138,6 +138,7 @@ impl ProjectName {
             name: self.name.clone(),
             copies: record.storage.copies.or(Some(default)),
             revision: record.history.number(),
+            guard: record.guard,
             verdict: None,
             namespace: self.namespace.clone(),
             home,

@@ -30,10 +30,14 @@ impl Projects {
             self.provide_volume(principal, volume, home).await?;
         }
         for network in all.networks {
-            match self.network.inspect_network(principal, &network.name).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    _ = self.network.create_network(principal, ack, network).await?
-                }
+            let mut found = self.network.inspect_network(principal, &network.name).await;
+            if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                let created = self.network.create_network(principal, ack, network.clone()).await;
+                let Err(error) = created else { continue };
+                // A concurrent `up` may have created it.
+                found = self.network.inspect_network(principal, &network.name).await.or(Err(error));
+            }
+            match found {
                 Ok(found) if found.internal != network.internal => {
                     let complaint = Complaint::new(
                         "network_differs",
@@ -96,7 +100,12 @@ impl Projects {
         all.retain(|it| it.namespace == namespace);
         if let Some(replication) = wanted.replication {
             self.volumes
-                .declare_replication(principal, &wanted.name, replication, project_home)
+                .declare_replication(
+                    principal,
+                    &wanted.name,
+                    replication,
+                    crate::volumes::Primary::Preferably(project_home),
+                )
                 .await?;
         }
         if all.iter().any(|it| it.name == name) {

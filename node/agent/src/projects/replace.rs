@@ -11,7 +11,7 @@ use starling_core::Core;
 use starling_core::effect::{Ack, Now};
 
 use super::actions::Operator;
-use super::inventory::Member;
+use super::inventory::{Member, ProjectName};
 use super::{Projects, preflight};
 use crate::error::ServiceError;
 use crate::jobs::Completion;
@@ -235,6 +235,12 @@ pub(super) async fn check_ports(
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
     let Some(group) = spec.groups.first() else { return Ok(()) };
+    // A cutover keeps the ports of the services that it has stopped.
+    if let Some(project) = ProjectName::of_job(spec)
+        && projects.agent.project(&project).await?.history.cutover().is_some()
+    {
+        return Ok(());
+    }
     let mut held = Vec::new();
     for own in members
         .iter()

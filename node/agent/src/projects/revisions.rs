@@ -1,25 +1,31 @@
 //! Commits a request as the next revision of its project, and reads the history.
 
+mod cutover;
 pub(super) mod entrances;
+pub(crate) mod follow;
 mod observed;
 pub(crate) mod resume;
-mod rollback;
+pub(super) mod rollback;
 pub(super) mod rollout;
+pub(crate) mod safeguards;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gossip_core::spec::reference;
-use starling_api::file::project::{ProjectJob, ProjectRecord, Replace, UpRequest};
+use starling_api::file::checkout::Origin;
+use starling_api::file::project::{ProjectJob, ProjectRecord, Replace, ServiceRequest, UpRequest};
 use starling_api::file::revision::{
-    Author, Content, Definition, DeployedConfig, History, RevisionList, RevisionView, Rollout,
-    Source, Step, fingerprint,
+    Author, Content, Definition, DeployedConfig, Guard, GuardChange, History, RevisionList,
+    RevisionView, Rollout, SavedData, Source, Stage, Step, fingerprint,
 };
 use starling_api::objects::Base64;
 use starling_api::types::Complaint;
 use starling_core::effect::Ack;
 
 use self::observed::{Observed, ServiceJob};
+use self::safeguards::Safeguards;
 use super::Projects;
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
@@ -33,19 +39,53 @@ use crate::store::Retries;
 #[derive(Debug)]
 pub(super) enum Purpose {
     Up,
-    /// With the definition of that revision.
-    Rollback(u64, Box<Definition>),
+    /// The request was made from a definition that the cluster has.
+    Stored(Box<Stored>),
+}
+
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) source: Source,
+    pub(super) target: Definition,
+    pub(super) restores: Option<SavedData>,
+    /// The rollout whose cutover it undoes.
+    pub(super) reverts: Option<u32>,
 }
 
 impl Purpose {
+    fn stored(&self) -> Option<&Stored> {
+        if let Self::Stored(stored) = self { Some(stored) } else { None }
+    }
+
     fn source(&self, request: &UpRequest) -> Source {
-        match (self, &request.origin) {
-            (Self::Rollback(to, _), _) => Source::Rollback { to: *to },
-            (Self::Up, Some(origin)) => Source::Checkout {
-                directory: origin.checkout.directory.clone(),
-                commit: origin.commit.clone(),
-            },
+        match (self, request.origin.clone()) {
+            (Self::Stored(stored), _) => stored.source.clone(),
+            (Self::Up, Some(Origin { url: Some(url), commit: Some(commit), .. })) => {
+                Source::Git { url, commit }
+            }
+            (Self::Up, Some(Origin { checkout, commit, .. })) => {
+                Source::Checkout { directory: checkout.directory, commit }
+            }
             (Self::Up, None) => Source::Api,
+        }
+    }
+
+    /// Whether it stops the project whatever it changes.
+    fn needs_cutover(&self) -> bool {
+        self.stored().is_some_and(|stored| stored.restores.is_some() || stored.reverts.is_some())
+    }
+
+    /// The guard under which its revision is tried. A rollback has none.
+    fn guard(&self, record: &ProjectRecord, request: &UpRequest) -> Option<Guard> {
+        let guard = match request.guard {
+            Some(GuardChange::On(guard)) => Some(guard),
+            Some(GuardChange::Off) => None,
+            None => record.guard,
+        };
+        match self.source(request) {
+            Source::Rollback { .. } | Source::Guard { .. } => None,
+            Source::Git { .. } | Source::Images => Some(guard.unwrap_or_default()),
+            _ => guard,
         }
     }
 }
@@ -71,7 +111,7 @@ impl Draft {
         let mut later =
             revisions.filter(|each| request.parent.is_some_and(|parent| each.number > parent));
         let conflicts = |other: &Source| match (own, other) {
-            (Source::Rollback { .. }, _) => true,
+            (Source::Rollback { .. } | Source::Guard { .. } | Source::Images, _) => true,
             (_, Source::Commands | Source::DockerCompose | Source::Existing) => false,
             // One checkout may deploy its services in parallel.
             _ => own != other || self.current.copies != self.next.copies,
@@ -92,11 +132,12 @@ impl Draft {
             job.is_live
                 && job.fingerprint == fingerprint(&request.services[name].spec, request.home.node)
         };
-        let is_done = |(name, own): (&String, &starling_api::file::project::ServiceRequest)| {
+        let is_done = |(name, own): (&String, &ServiceRequest)| {
             own.replace != Replace::Always
                 && self.observed.services.get(name).is_some_and(|job| is_running(job, name))
         };
         self.is_change
+            || request.has_files
             || !request.orphans.is_empty()
             || !request.services.iter().all(is_done)
             || self.record.history.current().is_some_and(|current| current.has_failed)
@@ -108,6 +149,8 @@ pub(super) struct Committed {
     pub(super) revision: Option<RevisionView>,
     /// Whether the record has a rollout for the request.
     pub(super) is_tracked: bool,
+    /// The services of a cutover, which starts again all that it stops.
+    pub(super) services: Option<BTreeMap<String, ServiceRequest>>,
 }
 
 /// Adds the next revision to a history. Returns its content, and what it changes.
@@ -146,6 +189,14 @@ impl Projects {
         purpose: &Purpose,
     ) -> Result<Draft, ServiceError> {
         let (record, observed) = self.observe(project).await?;
+        let reverts = purpose.stored().and_then(|stored| stored.reverts);
+        let cutover = record.history.cutover().map(|(rollout, own)| {
+            let is_due = matches!(own.stage, Stage::Revert { .. });
+            (is_due && rollout.node == self.agent.facts.node).then_some(rollout.id)
+        });
+        if cutover != reverts.map(Some) {
+            return Err(changed_before(project));
+        }
         let current = match self.definition(project, &record).await {
             // Otherwise a lost revision would keep the project from ever being deployed again.
             Err(error) if request.force && error.code() == "unreadable_revision" => None,
@@ -161,9 +212,14 @@ impl Projects {
         }
         let next = match purpose {
             Purpose::Up => current.after(request, &observed.services.keys().cloned().collect()),
-            Purpose::Rollback(_, target) => target.restored(request, &current),
+            Purpose::Stored(stored) => stored.target.restored(request, &current),
         };
-        if let Err(refusal) = record.history.check_release(request, &current, &next) {
+        let is_guarded = purpose.guard(&record, request).is_some();
+        // Another trial of what the guard has undone undoes nobody's release.
+        let is_retry = record.history.rejected().is_some_and(|own| own.version == next.version());
+        if !(is_guarded && is_retry)
+            && let Err(refusal) = record.history.check_release(request, &current, &next)
+        {
             // Anyone may replace a failed revision, but not the release before it.
             let good = record.history.revisions.iter().rfind(|revision| !revision.has_failed);
             let Some(good) = good.filter(|good| good.number != record.history.number()) else {
@@ -175,8 +231,10 @@ impl Projects {
                 .check_release(request, &earlier, &next)
                 .map_err(|_same| ServiceError::conflict(refusal))?;
         }
-        let is_change =
-            !current.is_same(&next) && (record.history.number() > 0 || !next.services.is_empty());
+        // Under a guard, edited files are a release of their own.
+        let has_release = request.has_files && is_guarded;
+        let is_change = (!current.is_same(&next) || has_release || purpose.needs_cutover())
+            && (record.history.number() > 0 || !next.services.is_empty());
         let draft = Draft { record, observed, current, next, is_change };
         draft.check_parent(project, request, &purpose.source(request))?;
         super::checkouts::check_origin(project, &draft.record, request.origin.as_ref())
@@ -188,6 +246,7 @@ impl Projects {
         &self,
         conversion: &Conversion,
         (purpose, mut reviewed): (&Purpose, Option<Draft>),
+        safeguards: &Safeguards,
         ack: Ack,
     ) -> Result<Committed, ServiceError> {
         let Conversion { principal, project, request, .. } = conversion;
@@ -211,38 +270,52 @@ impl Projects {
                 record.profiles.clone_from(&request.profiles);
                 record.hostnames.extend(request.hostnames.clone());
             }
+            match request.guard {
+                Some(GuardChange::On(guard)) => record.guard = Some(guard),
+                Some(GuardChange::Off) => record.guard = None,
+                None => {}
+            }
+            if let Source::Git { commit, .. } = purpose.source(request) {
+                record.follow.commit = Some(commit);
+            }
             conversion.begin(self, &mut record.storage);
             let (history, mut chunks, mut changes) = (&mut record.history, Vec::new(), None);
             // An earlier attempt may have been stored without an answer.
             let mut makes = history.rollout(conversion.id).and_then(|own| own.makes);
             if draft.is_change {
-                let Draft { current, next, .. } = &draft;
+                let (Draft { current, next, .. }, source) = (&draft, purpose.source(request));
+                safeguards.apply(project, history)?;
                 history.cancel(|service| current.version_of(service) != next.version_of(service));
-                if matches!(purpose, Purpose::Rollback(..)) && current.version() != next.version() {
+                if source.target().is_some() && current.version() != next.version() {
                     history.reject_current();
                 }
                 let actor = Some(self.agent.actor(principal));
-                let author = Author { time: wall_now(), actor, source: purpose.source(request) };
+                let author = Author { time: wall_now(), actor, source };
                 let (content, lines) = push(history, author, (current, next)).await?;
                 (chunks, changes, makes) = (content, Some(lines), Some(history.number()));
             }
             request.origin.iter().for_each(|origin| history.remember(origin, request, &draft.next));
             let is_tracked =
                 makes.is_some() || conversion.stops_services() || draft.has_work(request);
+            let mut rollout = self.rollout_of(conversion, &draft.observed, makes);
+            let services = safeguards.cutover.clone().filter(|_| draft.is_change).map(|cutover| {
+                safeguards::begin(cutover, &mut rollout, history, &draft.observed);
+                rollout.request(request.home.clone(), &draft.next).services
+            });
             if is_tracked {
-                history.begin(self.rollout_of(conversion, &draft.observed, makes));
+                history.begin(rollout);
             }
             let revision =
                 history.current().zip(changes).map(|(own, changes)| history.view(own, changes));
             if record == *draft.record {
-                return Ok(Committed { revision, is_tracked });
+                return Ok(Committed { revision, is_tracked, services });
             }
             let ack = if chunks.is_empty() { Ack::Local } else { ack };
             let proposal = Proposal { parent: draft.record, record, chunks };
             let result =
                 self.agent.propose(principal, project, proposal, (ack, request.moves_home)).await;
             if !retries.again(&result).await {
-                return result.map(|()| Committed { revision, is_tracked });
+                return result.map(|()| Committed { revision, is_tracked, services });
             }
         }
     }
@@ -277,6 +350,8 @@ impl Projects {
             wait_timeout_s: request.wait_timeout_s,
             stop_timeout_s: request.stop_timeout_s,
             conversion: plan.clone(),
+            cutover: None,
+            awaits_files: request.has_files,
         }
     }
 

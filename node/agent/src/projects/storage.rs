@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
-use gossip_core::spec::{JobSpec, Program};
+use gossip_core::spec::{GroupSpec, JobSpec, Program};
 use starling_api::file::project::{
     ActionRequest, ProjectJob, ProjectRecord, ServiceRequest, inherited_volumes,
 };
@@ -23,9 +23,11 @@ use crate::host::launch::storage::anonymous_volume;
 use crate::store::Reader;
 use crate::store::layouts::{mounts_part, moved_path, moved_volumes};
 use crate::volumes::subtrees::{Operation, Tree};
+use crate::volumes::{Primary, supports_elastic};
 
-const SIZE_MIN: u64 = 1 << 30;
-/// This much always fits, because the volume grows before it is full.
+/// Of a volume with a fixed size, which a cluster creates while it is being upgraded.
+const FIXED_SIZE_MIN: u64 = 1 << 30;
+/// Less than this is not worth a check.
 const SMALL_BYTES: u64 = 64 << 20;
 
 /// The name under which a replica mounts an anonymous volume outside the project volume.
@@ -157,18 +159,18 @@ impl Projects {
     ) -> Result<VolumeReport, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
         self.agent.current_project(&project, false).await?;
-        self.reserve(principal, &project, self.project_home(principal, name).await?, wanted)
-            .await?;
+        let home = self.project_home(principal, name).await?;
+        self.reserve(principal, &project, (home, Vec::new()), wanted).await?;
         Ok(VolumeReport { volumes: vec![project.qualified_volume()], notices: Vec::new() })
     }
 
-    /// A replicated volume gets twice the size of its data and the reservation.
+    /// Provides the replicated volume, and fails if the reservation would not fit into it.
     pub(super) async fn reserve(
         &self,
         principal: &Principal,
         project: &ProjectName,
-        home: NodeId,
-        Reservation { copies, bytes }: Reservation,
+        (home, groups): (NodeId, Vec<GroupSpec>),
+        Reservation { copies, bytes, stays_home }: Reservation,
     ) -> Result<(), ServiceError> {
         if storage::check_copies(copies.into()).map_err(ServiceError::invalid)? == 1 {
             return Ok(());
@@ -182,29 +184,47 @@ impl Projects {
         // The volume of an earlier conversion may have been abandoned with its disk.
         let is_unused = self.layout(project).await?.is_empty();
         let counts = |copy: &CopyView| !is_unused || copy.state != CopyRole::Diverged;
+        let is_elastic = old.is_some_and(|old| old.is_elastic);
         let used = match volume.as_ref().filter(|volume| volume.copies.iter().any(counts)) {
+            Some(_) if is_elastic => old.map_or(0, |old| old.size),
             Some(_) => {
                 self.tree(principal, project).await?.measure("").await?.unwrap_or_default().bytes
             }
             None => 0,
         };
-        let size =
-            used.saturating_add(bytes).saturating_mul(2).max(old.map_or(SIZE_MIN, |old| old.size));
+        let data = used.saturating_add(bytes);
+        let size = match self.agent.store.look(|core, _| supports_elastic(core)).await? {
+            true => data.saturating_add(SMALL_BYTES),
+            false => data.saturating_mul(2).max(FIXED_SIZE_MIN),
+        };
+        let size = size.max(old.map_or(0, |old| old.size));
         let request = ReplicationRequest {
             copies: Some(copies),
             size: Some(size),
             ..ReplicationRequest::default()
         };
         let result = match volume {
+            Some(volume) if is_elastic => match self.volumes.check_space(&volume, bytes).await {
+                Ok(()) => self.volumes.update_volume(principal, &name, request).await.map(drop),
+                refusal => refusal,
+            },
             Some(_) => self.volumes.update_volume(principal, &name, request).await.map(drop),
             None => {
                 self.volumes.changeable(principal, &name).await?;
                 let forget = |record: &mut ProjectRecord| record.storage.layout = Layout::default();
                 self.agent.change_project(principal, project, forget).await?;
-                self.volumes.declare_replication(principal, &name, request, home).await
+                let primary = if stays_home {
+                    Primary::Preferably(home)
+                } else {
+                    Primary::Spread(home, groups)
+                };
+                self.volumes.declare_replication(principal, &name, request, primary).await
             }
         };
         result.map_err(|error| {
+            if error.code() == "quota_exceeded" {
+                return error;
+            }
             let error = error.because(format!(
                 "the project needs {} on {copies} nodes",
                 gossip_core::resources::show_bytes(size)

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::conversion::Conversion;
 use super::inventory::{Member, ProjectName};
-use super::revisions::rollout::Run;
+use super::revisions::rollout::{Mode, Run};
 use super::revisions::{Committed, Draft, Purpose, entrances};
 use super::{Projects, preflight};
 use crate::access::Principal;
@@ -26,6 +26,7 @@ use crate::error::validation::{bad, check};
 use crate::host::dockerd::Start;
 use crate::images::manage;
 use crate::jobs::{grants, take};
+use crate::objects::projects::changed_before;
 use crate::objects::references::check_references;
 
 impl Projects {
@@ -40,6 +41,8 @@ impl Projects {
         let project = ProjectName::parse(principal, name)?;
         check_request(&project, &request)?;
         self.catch_up(&project, request.moves_home).await?;
+        self.await_cutover(&project).await?;
+        self.keep_followed_images(&project, &mut request).await?;
         if !is_check {
             return self.deploy(principal, project, (request, Purpose::Up), ack).await;
         }
@@ -49,6 +52,19 @@ impl Projects {
         Ok(receiver)
     }
 
+    /// Lets the rollout with this id go on.
+    pub(crate) async fn confirm_delivery(
+        &self,
+        principal: &Principal,
+        name: &str,
+        id: u32,
+    ) -> Result<(), ServiceError> {
+        let project = ProjectName::parse(principal, name)?;
+        let record = self.agent.project(&project).await?;
+        let delivered = record.history.rollout(id).and(self.running.delivered(id));
+        delivered.map(|own| own.notify_one()).ok_or_else(|| changed_before(&project))
+    }
+
     pub(super) async fn deploy(
         &self,
         principal: &Principal,
@@ -56,11 +72,11 @@ impl Projects {
         (mut request, purpose): (UpRequest, Purpose),
         ack: Ack,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
-        let (draft, warnings) =
+        let (draft, mut warnings) =
             Box::pin(self.review(principal, &project, &mut request, &purpose)).await?;
         let Prerequisites { networks, volumes, .. } = request.prerequisites.clone();
         let place = (Some(project.name.clone()), request.home.node);
-        let conversion = Box::pin(Conversion::plan(self, principal, project, request)).await?;
+        let mut conversion = Box::pin(Conversion::plan(self, principal, project, request)).await?;
         // The rollout stores the secrets and configs, because a new value restarts their users.
         self.provide(
             principal,
@@ -70,14 +86,21 @@ impl Projects {
         )
         .await?;
         let claim = self.running.claim(conversion.id);
-        let Committed { revision, is_tracked } =
-            Box::pin(self.commit(&conversion, (&purpose, Some(draft)), ack)).await?;
+        let safeguards = Box::pin(self.safeguards(&conversion, (&draft, &purpose))).await?;
+        let Committed { revision, is_tracked, services } =
+            Box::pin(self.commit(&conversion, (&purpose, Some(draft)), &safeguards, ack)).await?;
+        let mode = match services {
+            Some(_) => Mode::Cutover { is_resumed: false },
+            None => safeguards.watch.map_or(Mode::Rolling, Mode::Watched),
+        };
+        services.into_iter().for_each(|all| conversion.request.services = all);
+        warnings.extend(safeguards.warnings);
         let makes = revision.as_ref().map(|revision| revision.number);
         let committed = revision.filter(|_| conversion.request.model.is_some());
         let first = committed.map(|revision| UpEvent::Committed { revision: revision.into() });
         let warnings = warnings.into_iter().map(|message| UpEvent::Warning { message });
         let claim = claim.filter(|_| is_tracked);
-        let run = Run { conversion, claim, makes, applied: Default::default(), ack };
+        let run = Run { conversion, claim, makes, applied: Default::default(), ack, mode };
         Ok(self.roll_out(run, warnings.chain(first).collect()))
     }
 
@@ -95,6 +118,7 @@ impl Projects {
         self.check_affected(principal, project, request).await?;
         warnings.extend(self.prepare(principal, project, request).await?);
         let draft = self.draft(project, request, purpose).await?;
+        self.check_guard((&draft, purpose), request).await?;
         let profiles = std::mem::take(&mut request.profiles);
         if !profiles.is_empty() {
             let ProjectName { namespace, name } = project.clone();

@@ -112,6 +112,11 @@ pub fn local_routes(service: &Service) -> Router<Service> {
         .merge(stretches::local_routes().with_state(images.clone()))
         .merge(crate::objects::projects::sequencer::routes().with_state(agent.clone()))
         .merge(crate::volumes::routes().with_state(volumes.clone()))
+        .merge(crate::maintenance::routes().with_state(agent.clone()))
+        .route(
+            crate::volumes::mirrors::tiebreaker::PATH,
+            post(crate::volumes::mirrors::tiebreaker::called),
+        )
         .merge(crate::upgrades::routes().with_state(service.parts.upgrades.clone()))
         .merge(crate::backups::routes().with_state(backups.clone()))
         .merge(crate::frameworks::routes().with_state(frameworks.clone()))

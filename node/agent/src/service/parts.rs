@@ -7,6 +7,7 @@ mod frameworks;
 mod images;
 mod jobs;
 mod kubernetes;
+mod maintenance;
 mod monitoring;
 mod network;
 mod objects;

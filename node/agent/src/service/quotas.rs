@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use gossip_core::id::JobId;
+use gossip_core::quota::Quota;
 use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
 use starling_api::member_types::NamespaceView;
@@ -57,7 +58,9 @@ impl Service {
         let name = namespace.clone();
         let old = move |core: &Core, _| core.state().quota(&name).copied().unwrap_or_default();
         let quota = change.over(self.parts.agent.store.look(old).await?);
-        let spec = JobSpec::of_quota(namespace.clone(), quota);
+        // The format of job specs has no limits for volumes.
+        let of_tasks = Quota { volumes: None, volume_bytes: None, ..quota };
+        let spec = JobSpec::of_quota(namespace.clone(), of_tasks);
         spec.check().map_err(|why| {
             ServiceError::invalid(Complaint::new("bad_quota", "invalid quota").because(why))
         })?;

@@ -411,6 +411,8 @@ impl<'a> Admission<'a> {
                 | Kind::Settings
                 | Kind::Origin
                 | Kind::Upgrade
+                | Kind::Tiebreaker
+                | Kind::Reboot
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -50,6 +50,12 @@ impl ProjectName {
         })
     }
 
+    /// Those that are being updated under a guard, or rolled back with their data.
+    pub(crate) fn in_cutover(reader: Reader<'_>) -> impl Iterator<Item = Self> {
+        let all = Self::records(reader).filter(|(_, record)| record.history.cutover().is_some());
+        all.map(|(project, _)| project)
+    }
+
     fn document<'a>(&self, reader: Reader<'a>, prefix: &str) -> Option<&'a Arc<Document>> {
         let name =
             Name::new(Collection::Projects, &self.namespace, &format!("{prefix}{}", self.name));

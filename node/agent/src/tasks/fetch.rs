@@ -196,7 +196,7 @@ async fn message(runtime: &Runtime, id: &TaskId) -> Option<String> {
     }
 }
 
-async fn remove(runtime: &Runtime, id: &TaskId) {
+pub(super) async fn remove(runtime: &Runtime, id: &TaskId) {
     if runtime.tasks_with_prefix(id).is_empty() {
         return;
     }

@@ -19,7 +19,7 @@ use starling_core::Core;
 use starling_core::effect::Launch;
 use tokio::net::UnixListener;
 
-use super::{Launcher, machine, tmpfs_volumes};
+use super::{Launcher, Listener, machine, tmpfs_volumes};
 use crate::access::Principal;
 use crate::host::launch::naming;
 use crate::images::Wanted;
@@ -40,24 +40,32 @@ pub(super) struct Sockets {
 
 impl Sockets {
     fn path(&self, launcher: &Launcher, namespace: &str, access: ApiAccess) -> io::Result<PathBuf> {
+        let role = match access {
+            ApiAccess::Viewer => Role::Viewer,
+            ApiAccess::Deployer => Role::Deployer,
+            ApiAccess::Admin => Role::Admin,
+        };
+        let listener = |socket| Listener::Docker(socket, Principal::task(namespace, role));
+        self.open(launcher, &format!("{namespace}.{}", access.as_str()), listener)
+    }
+
+    pub(super) fn open(
+        &self,
+        launcher: &Launcher,
+        name: &str,
+        listener: impl FnOnce(UnixListener) -> Listener,
+    ) -> io::Result<PathBuf> {
         let directory = private(&launcher.agent.facts.data.join(SOCKETS))?;
-        let name = format!("{namespace}.{}", access.as_str());
         let (path, mut open) =
-            (directory.join(&name), self.open.lock().unwrap_or_else(PoisonError::into_inner));
+            (directory.join(name), self.open.lock().unwrap_or_else(PoisonError::into_inner));
         if !open.contains(&path) {
             // The full path may be longer than a socket address.
             let handle = File::open(&directory)?;
             let _absent = fs::remove_file(&path);
-            let listener =
+            let socket =
                 UnixListener::bind(format!("/proc/self/fd/{}/{name}", handle.as_raw_fd()))?;
             fs::set_permissions(&path, Permissions::from_mode(0o666))?;
-            let role = match access {
-                ApiAccess::Viewer => Role::Viewer,
-                ApiAccess::Deployer => Role::Deployer,
-                ApiAccess::Admin => Role::Admin,
-            };
-
-            launcher.serve(super::Listener::Docker(listener, Principal::task(namespace, role)));
+            launcher.serve(listener(socket));
             open.insert(path.clone());
         }
         Ok(path)

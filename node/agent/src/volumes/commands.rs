@@ -76,12 +76,11 @@ impl VolumeManager {
                         .hint("leave out --cache or --copies"),
                 ));
             }
-            let node = match &request.node {
-                Some(node) => Some(self.node_named(node).await?),
-                None => None,
+            let primary = match &request.node {
+                Some(node) => super::Primary::On(self.node_named(node).await?),
+                None => super::Primary::Preferably(self.agent.facts.node),
             };
-            let notices =
-                self.replicate(&name, wanted, (node, self.agent.facts.node), None).await?;
+            let notices = self.replicate(&name, wanted, primary, None).await?;
             return Ok(VolumeReport { notices, ..self.changed(principal, "create_volume", &name) });
         }
         if let Some(node) = &request.node {

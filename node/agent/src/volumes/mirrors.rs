@@ -2,15 +2,22 @@
 //!
 //! The daemon runs on every able node while the cluster has a replicated volume.
 
+mod admission;
 mod calls;
+pub(crate) mod checkpoints;
 mod commands;
 pub(super) mod convert;
+pub(super) mod elastic;
 mod faults;
 mod full_disk;
 mod local;
+mod offline;
+mod repair;
 pub(crate) mod replacement;
 pub(crate) mod shutdown;
+mod spread;
 mod tasks;
+pub(crate) mod tiebreaker;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,18 +32,20 @@ use gossip_core::id::NodeId;
 use gossip_core::volume::Copies;
 use mirror::{Client, Config, Plan, Snapshot, Store, VolumeStatus, mounts};
 use starling_core::Core;
-use starling_core::effect::{Now, VolumeChange};
+use starling_core::effect::VolumeChange;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::calls::{PATH, called};
 use self::local::{Facts, Local};
 use self::replacement::Daemon;
+pub(crate) use self::spread::Primary;
 use super::{VolumeManager, blocking, change, summary};
 use crate::agent::Agent;
 use crate::error::{Gone, ServiceError};
 use crate::host::usage::Space;
-use crate::store::{Interest, host};
+use crate::store::layouts::ProjectName;
+use crate::store::{Interest, Reader, host};
 
 /// The daemon's TCP port is the member port plus this.
 const PORT_OFFSET: u16 = 3;
@@ -61,6 +70,9 @@ pub(super) struct Mirrors {
     closing: CancellationToken,
     shutdown: OnceLock<shutdown::Closing>,
     replacement: replacement::Replacement,
+    admitted: admission::Admitted,
+    offline: offline::Wanted,
+    tiebreaker: tiebreaker::Cache,
 }
 
 /// Where the daemon listens, or why this host cannot run one. `addresses` are those on the card.
@@ -100,6 +112,9 @@ impl Mirrors {
             closing: agent.stop.child_token(),
             shutdown: OnceLock::new(),
             replacement: replacement::Replacement::default(),
+            admitted: admission::Admitted::default(),
+            offline: offline::Wanted::default(),
+            tiebreaker: tiebreaker::Cache::default(),
         }
     }
 
@@ -122,6 +137,11 @@ impl Mirrors {
         ids.into_iter().filter_map(|id| {
             Some((id, Space::of(&mounts::statistics(&self.client.as_ref().ok()?.store, id)?)))
         })
+    }
+
+    /// The node whose disk limits an elastic volume of which this one is the primary.
+    pub(super) fn fullest_node(&self, id: u64) -> Option<NodeId> {
+        Some(self.status.borrow().get(&id)?.limit?.1)
     }
 
     /// How many blocks were recently repaired on this node's disk.
@@ -169,14 +189,16 @@ impl Replicated {
     }
 }
 
-/// `None` if the id is that of a plain copy.
+/// `None` if the id is that of a plain copy. It waits for the end of a trial, whose data may be undone.
 pub(crate) async fn replicated(
     manager: &VolumeManager,
     id: u64,
 ) -> Result<Option<Replicated>, ServiceError> {
-    if manager.agent.store.look(move |core, _| core.state().mirror(id).is_none()).await? {
-        return Ok(None);
-    }
+    let name = move |core: &Core, _| {
+        core.state().mirror(id).map(|own| (own.namespace.clone(), own.name.clone()))
+    };
+    let Some(name) = manager.agent.store.look(name).await? else { return Ok(None) };
+    manager.await_idle(Some(&name)).await?;
     let snapshot = Snapshot::new(calls::client(manager)?, id);
     Ok(Some(Replicated { snapshot, is_held: is_held(manager, id), manager: manager.clone(), id }))
 }
@@ -274,13 +296,24 @@ async fn pass(
     locals: &mut BTreeMap<u64, Local>,
 ) -> Result<bool, Gone> {
     // An operation that ends later is not reflected in the status below.
-    locals.values_mut().for_each(Local::reap);
+    let offline = &manager.mirrors.offline;
+    for (id, local) in locals.iter_mut() {
+        local.reap().into_iter().for_each(|(work, result)| offline.finish(*id, work, result));
+    }
     let failing: BTreeMap<_, _> = locals.iter().map(|(id, local)| (*id, local.failing())).collect();
     let (on_disk, connected) = (client.store.ids(), manager.agent.gossip.peers());
-    let look = move |core: &Core, now: Now| {
-        let state = core.state();
+    let relayed = connected.iter().map(|peer| peer.node).filter(|node| {
+        connected.iter().all(|peer| peer.node != *node || peer.transport == Transport::Relayed)
+    });
+    let distant = BTreeSet::from_iter(relayed.chain(locals.values().flat_map(Local::silent)));
+    let look = move |reader: Reader<'_>| {
+        let (core, state) = (reader.core, reader.core.state());
+        let busy = BTreeSet::from_iter(ProjectName::in_cutover(reader).map(|own| own.volume()));
         let facts = Vec::from_iter(state.mirrors().map(|mirror| {
-            Facts::of(core, now.wall, mirror, failing.get(&mirror.id).unwrap_or(&BTreeSet::new()))
+            let failing = failing.get(&mirror.id).cloned().unwrap_or_default();
+            let mut facts = Facts::of(core, reader.now.wall, mirror, (&failing, &distant));
+            facts.has_cutover = busy.contains(&(mirror.namespace.clone(), mirror.name.clone()));
+            facts
         }));
         let members = state
             .nodes()
@@ -292,25 +325,27 @@ async fn pass(
             removed: state.former_nodes().map(|(node, _)| *node).collect(),
             deleted: on_disk.into_iter().filter(|id| state.is_mirror_deleted(*id)).collect(),
             volumes: BTreeMap::new(),
+            tiebreaker: None,
         };
         let has_copies = core
             .volume_copies()
             .iter()
             .chain(super::durable_copies(core))
             .any(|(_, copy)| copy.mirror.is_some());
-        (facts, plan, has_copies)
+        (facts, plan, has_copies, tiebreaker::sealed(core))
     };
-    let (mut facts, mut plan, has_copies) = manager.agent.store.look(look).await?;
+    let (mut facts, mut plan, has_copies, sealed) = manager.agent.store.read(look).await?;
+    plan.tiebreaker =
+        manager.mirrors.tiebreaker.open(&manager.agent, sealed).map(|own| own.settings);
     let replacement = &manager.mirrors.replacement;
     let unpublished = convert::settle_drafts(manager, &client.store).await?;
     if facts.is_empty() && plan.deleted.is_empty() && !has_copies && locals.is_empty() {
         replacement.note(Daemon::Unneeded);
         return Ok(false);
     }
-    for Facts { mirror, .. } in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id))
-    {
-        let local = locals.entry(mirror.id).or_default();
-        plan.volumes.insert(mirror.id, local.plan(mirror.replication.size));
+    for facts in facts.iter().filter(|facts| !unpublished.contains(&facts.mirror.id)) {
+        let local = locals.entry(facts.mirror.id).or_default();
+        plan.volumes.insert(facts.mirror.id, local.plan(&client.store, facts));
     }
     locals.retain(|id, _| plan.volumes.contains_key(id));
     let (daemon, is_active) = (client.clone(), !facts.is_empty());
@@ -341,7 +376,11 @@ async fn pass(
             locals.keys().map(|id| (*id, failed.clone())).collect()
         }
     };
-    facts.iter_mut().for_each(|volume| volume.must_unmount = replacement.is_due());
+    for volume in &mut facts {
+        volume.must_unmount = replacement.is_due();
+        volume.has_old_daemon = manager.mirror_daemon().is_old();
+        volume.work = offline.get(volume.mirror.id);
+    }
     let step = |facts: &Facts| {
         let id = facts.mirror.id;
         Some((

@@ -132,18 +132,31 @@ impl VolumeManager {
 
     /// The replicated volumes that are mounted on this node and nearly full.
     pub(crate) async fn filling(&self) -> Result<Vec<Condition>, Gone> {
+        let is_filling = |space: &Space| space.percent_used >= FILLING_PERCENT || space.is_full();
+        let full = self.mirrors.mounted().filter(|(_, space)| is_filling(space));
         let full =
-            self.mirrors.mounted().filter(|(_, space)| space.percent_used >= FILLING_PERCENT);
-        let full: Vec<_> = full.collect();
+            Vec::from_iter(full.map(|(id, space)| (id, space, self.mirrors.fullest_node(id))));
         if full.is_empty() {
             return Ok(Vec::new());
         }
         let describe = move |core: &Core, _| {
-            let filling = |(id, space): (u64, Space)| {
+            let filling = |(id, space, fullest): (u64, Space, Option<gossip_core::id::NodeId>)| {
                 let mirror = core.state().mirror(id)?;
                 let name = reference(&mirror.namespace, &mirror.name);
                 let cause = format!("volume {name} is {}% full", space.percent_used);
-                let hint = format!("grow it with `starling volume update {name} --size SIZE`");
+                let is_at_quota = core
+                    .mirror_allowance(mirror)
+                    .is_some_and(|most| most / 10 * 8 <= core.mirror_size(mirror));
+                let hint = match fullest {
+                    Some(_) if is_at_quota => format!(
+                        "delete files, or raise the limit with `starling quota set {} --volume-size SIZE`",
+                        mirror.namespace
+                    ),
+                    Some(node) => {
+                        format!("delete files, or free disk space on {}", core.node_name(&node))
+                    }
+                    None => format!("grow it with `starling volume update {name} --size SIZE`"),
+                };
                 Some(
                     Condition::new(Code::VolumeFilling, &name, cause, hint)
                         .in_namespace(&mirror.namespace),

@@ -40,6 +40,9 @@ pub struct Origin {
     /// The Git commit that it has checked out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The repository, if the project has fetched that commit itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 impl Checkout {

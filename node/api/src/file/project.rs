@@ -1,5 +1,6 @@
 //! Compose projects in the cluster: their view, and the requests that change them.
 
+pub mod follow;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use starling_core::view::{JobView, TaskView};
 pub use self::record::{ProjectRecord, StorageRecord};
 use super::checkout::{Checkout, Origin};
 use super::resources::{Prerequisites, ProfileNeeds};
-use super::revision::{Model, RevisionView};
+use super::revision::{Guard, GuardChange, Model, RevisionView, RollbackPlan};
 use super::storage::{Layout, Parts};
 use crate::deploy::JobReport;
 use crate::types::Complaint;
@@ -104,6 +105,9 @@ pub struct ProjectSummary {
     /// What `up` uses unless it is given another number.
     #[serde(default)]
     pub copies: Option<u8>,
+    /// Set if its updates are guarded.
+    #[serde(default)]
+    pub guard: Option<Guard>,
     /// Only in a list, and for a project that runs.
     #[serde(default)]
     pub verdict: Option<crate::types::impact::Verdict>,
@@ -128,6 +132,8 @@ pub struct ProjectView {
     /// By service, the host names that an import has kept.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hostnames: Hostnames,
+    #[serde(default)]
+    pub follow: follow::Follow,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -341,6 +347,12 @@ pub struct UpRequest {
     /// Whether an unchanged checkout may undo the revision of another source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Null keeps the project's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard: Option<GuardChange>,
+    /// Whether the caller will deliver edited files at the event `awaits-files`, after the checkpoint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_files: bool,
 }
 
 impl UpRequest {
@@ -363,6 +375,8 @@ impl UpRequest {
             parent: None,
             orphans: BTreeSet::new(),
             force: false,
+            guard: None,
+            has_files: false,
         }
     }
 
@@ -398,6 +412,22 @@ pub enum UpEvent {
     Reached {
         service: String,
         state: String,
+    },
+    /// A step of a guarded update or a rollback. Only a request with a `model` gets this event, and the next three.
+    Step {
+        message: String,
+    },
+    /// The rollout goes on after `POST …/deliveries/ID`.
+    AwaitsFiles {
+        id: u32,
+    },
+    /// This job has failed the trial.
+    Rejected {
+        job: JobId,
+    },
+    /// The reply to the check of a rollback.
+    Planned {
+        plan: RollbackPlan,
     },
     Failed {
         service: String,

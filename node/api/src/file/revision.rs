@@ -6,6 +6,7 @@
 //! Invariant: a revision's definition never changes.
 
 mod changes;
+mod cutover;
 mod definition;
 mod deployed;
 mod guard;
@@ -21,6 +22,9 @@ use gossip_core::moment::WallTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::cutover::{
+    AWAITED_FOR, Cutover, Guard, GuardChange, SavedData, Stage, bypass, unsaved_data,
+};
 pub use self::definition::{Definition, Digest, Model, Section, Service, fingerprint};
 pub use self::deployed::DeployedConfig;
 pub use self::guard::Submitter;
@@ -47,11 +51,32 @@ pub enum Source {
     Rollback {
         to: u64,
     },
+    /// A rollback after a failed trial.
+    Guard {
+        to: u64,
+    },
+    /// A branch that the project follows.
+    Git {
+        url: String,
+        commit: String,
+    },
+    /// New digests of the project's tags.
+    Images,
     /// Commands for single jobs, containers, secrets or configs.
     Commands,
     DockerCompose,
     /// The project ran before it had a history.
     Existing,
+}
+
+impl Source {
+    /// The earlier revision that it has returned to.
+    pub fn target(&self) -> Option<u64> {
+        match self {
+            Self::Rollback { to } | Self::Guard { to } => Some(*to),
+            _ => None,
+        }
+    }
 }
 
 impl std::fmt::Display for Source {
@@ -63,6 +88,9 @@ impl std::fmt::Display for Source {
             }
             Self::Api => f.write_str("the dashboard or API"),
             Self::Rollback { to } => write!(f, "a rollback to {to}"),
+            Self::Guard { to } => write!(f, "an automatic rollback to {to}"),
+            Self::Git { url, commit } => write!(f, "{url} at {commit:.8}"),
+            Self::Images => f.write_str("new images"),
             Self::Commands => f.write_str("job commands"),
             Self::DockerCompose => f.write_str("Docker Compose"),
             Self::Existing => f.write_str("the existing jobs"),
@@ -88,7 +116,7 @@ pub struct Chunks {
     pub bytes: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Revision {
     /// It follows the revision with the number before.
     pub number: u64,
@@ -102,6 +130,15 @@ pub struct Revision {
     pub needs_home: bool,
     pub has_failed: bool,
     pub is_rolled_back: bool,
+    /// Why it has failed its trial.
+    #[serde(default)]
+    pub rejection: Option<String>,
+    /// Whether that trial has outlived its node or agent, so that the release may not be at fault.
+    #[serde(default)]
+    pub was_interrupted: bool,
+    /// The data as it has left it.
+    #[serde(default)]
+    pub data: Option<SavedData>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +209,9 @@ impl History {
             needs_home: definition.needs_home(),
             has_failed: false,
             is_rolled_back: false,
+            rejection: None,
+            was_interrupted: false,
+            data: None,
         });
         // A series of failures must not push out the way back.
         let previous = self.previous().map(|revision| revision.number);
@@ -231,7 +271,7 @@ impl History {
                 return Some(revision);
             }
             // A rollback has also left behind the revisions that it skipped.
-            if let Source::Rollback { to } = revision.author.source {
+            if let Some(to) = revision.author.source.target() {
                 before = to.saturating_add(1);
             }
         }
@@ -256,6 +296,7 @@ impl History {
             is_current,
             state,
             changes,
+            rejection: revision.rejection.clone(),
         }
     }
 }
@@ -288,6 +329,8 @@ pub struct RevisionView {
     pub state: RevisionState,
     /// What differs from the revision before. It has no values of variables or secrets.
     pub changes: Vec<String>,
+    /// Why it has failed its trial.
+    pub rejection: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -300,7 +343,7 @@ pub struct RevisionList {
     pub warnings: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollbackRequest {
     /// Null for the last good revision before the version that runs.
@@ -309,4 +352,20 @@ pub struct RollbackRequest {
     pub until: Option<Condition>,
     pub wait_timeout_s: Option<u32>,
     pub stop_timeout_s: Option<u32>,
+    /// Whether the project volume returns to its state at the end of that revision.
+    #[serde(default)]
+    pub with_data: bool,
+    /// The request fails unless this is the current revision.
+    pub parent: Option<u64>,
+}
+
+/// What a rollback would do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RollbackPlan {
+    pub from: u64,
+    pub to: u64,
+    /// When the checkpoint was made, if the data returns to one.
+    pub checkpoint: Option<WallTime>,
+    /// The data that is not in the project volume.
+    pub unsaved: BTreeSet<String>,
 }

@@ -164,6 +164,9 @@ impl Layout {
 pub struct Reservation {
     pub copies: u8,
     pub bytes: u64,
+    /// A new volume's primary is the project's home, not the least loaded node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stays_home: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]

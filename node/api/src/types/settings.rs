@@ -92,6 +92,10 @@ pub struct QuotaChange {
     gpus: Option<Option<u64>>,
     #[serde(deserialize_with = "present")]
     tasks: Option<Option<u64>>,
+    #[serde(deserialize_with = "present")]
+    volumes: Option<Option<u64>>,
+    #[serde(deserialize_with = "present")]
+    volume_bytes: Option<Option<u64>>,
 }
 
 impl QuotaChange {
@@ -104,6 +108,8 @@ impl QuotaChange {
             memory_bytes: self.memory_bytes.unwrap_or(old.memory_bytes),
             gpus: self.gpus.unwrap_or(old.gpus),
             tasks: self.tasks.unwrap_or(old.tasks),
+            volumes: self.volumes.unwrap_or(old.volumes),
+            volume_bytes: self.volume_bytes.unwrap_or(old.volume_bytes),
         }
     }
 }

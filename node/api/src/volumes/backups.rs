@@ -47,8 +47,11 @@ impl std::fmt::Debug for Repository {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backend {
     Path,
-    /// With the destination for ssh.
-    Sftp(String),
+    Sftp {
+        /// As ssh takes it.
+        destination: String,
+        path: String,
+    },
     S3,
 }
 
@@ -85,13 +88,13 @@ impl Repository {
                             .bytes()
                             .all(|byte| byte.is_ascii_alphanumeric() || b"@._-:[]".contains(&byte))
                 };
-                let (host, _) = parts.filter(|(host, _)| is_plain(host)).ok_or_else(|| {
+                let (host, path) = parts.filter(|(host, _)| is_plain(host)).ok_or_else(|| {
                     invalid("write sftp:USER@HOST:PATH or sftp://USER@HOST:PORT/PATH")
                 })?;
-                Ok(Backend::Sftp(format!("{scheme}{host}")))
+                Ok(Backend::Sftp { destination: format!("{scheme}{host}"), path: path.to_owned() })
             }
             _ if self.ssh_key.is_some() || self.ssh_known_hosts.is_some() => {
-                Err(invalid("only an SFTP repository has ssh settings"))
+                Err(invalid("only a repository that starts with sftp: has ssh settings"))
             }
             Some(("s3", _)) if VARIABLES[..2].iter().all(|name| self.env.contains_key(*name)) => {
                 Ok(Backend::S3)
@@ -388,11 +391,10 @@ mod tests {
                 .ok()
         };
         assert_eq!(backend("/mnt/a:b"), Some(Backend::Path));
-        assert_eq!(backend("sftp:u@nas:/srv"), Some(Backend::Sftp("u@nas".into())));
-        assert_eq!(
-            backend("sftp://u@[::1]:2222//srv"),
-            Some(Backend::Sftp("ssh://u@[::1]:2222".into()))
-        );
+        let sftp =
+            |host: &str| Some(Backend::Sftp { destination: host.into(), path: "/srv".into() });
+        assert_eq!(backend("sftp:u@nas:/srv"), sftp("u@nas"));
+        assert_eq!(backend("sftp://u@[::1]:2222//srv"), sftp("ssh://u@[::1]:2222"));
         for refused in [
             "backups",
             "rclone:a:b",

@@ -11,9 +11,9 @@ use crate::types::Complaint;
 /// The Kubernetes storage class of volumes with two copies.
 pub const STORAGE_CLASS: &str = "replicated";
 pub const SIZE_MIN: u64 = 64 << 20;
-const SIZE_MAX: u64 = 4 << 40;
+pub const SIZE_MAX: u64 = 4 << 40;
 /// ext4 would leave a smaller remainder unused.
-const SIZE_STEP: u64 = 16 << 20;
+pub const SIZE_STEP: u64 = 16 << 20;
 pub(crate) const COPIES_MAX: u8 = 3;
 const REBUILD_AFTER_S: std::ops::RangeInclusive<u32> = 10..=7 * 24 * 3600;
 
@@ -41,6 +41,13 @@ pub fn parse_rebuild_after(text: &str) -> Result<u32, String> {
 pub struct PromoteQuery {
     pub node: Option<String>,
     /// Accept that the copy may lack acknowledged writes.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
+pub struct RepairQuery {
+    /// Go on if the disk has no space to keep the old state.
     #[serde(default)]
     pub force: bool,
 }
@@ -118,8 +125,13 @@ impl ReplicationRequest {
                 _ => Err(invalid("a volume with one copy has no size, and is not rebuilt")),
             };
         }
-        let size =
-            self.size.or(old.map(|old| old.size)).ok_or_else(|| invalid("the size is missing"))?;
+        // An elastic volume takes what it needs.
+        let is_elastic = old.is_some_and(|old| old.is_elastic);
+        let size = self
+            .size
+            .filter(|_| !is_elastic)
+            .or(old.map(|old| old.size))
+            .ok_or_else(|| invalid("the size is missing"))?;
         if !(SIZE_MIN..=SIZE_MAX).contains(&size) {
             return Err(invalid(format!(
                 "the size must be from {} to {}",
@@ -141,7 +153,7 @@ impl ReplicationRequest {
             return Err(invalid("rebuild-after must be from 10 seconds to 7 days")
                 .hint("give a time such as `--rebuild-after 5m`"));
         }
-        Ok(Some(Replication { copies, min_copies, size, rebuild_after_s }))
+        Ok(Some(Replication { copies, min_copies, size, is_elastic, rebuild_after_s }))
     }
 }
 
@@ -156,8 +168,13 @@ mod tests {
         let read = |table| ReplicationRequest::from_table(&table);
         let request =
             read(json!({ "copies": "2", "size": "100Mi", "rebuild_after": "2m" })).expect("valid");
-        let settings =
-            Replication { copies: 2, min_copies: 1, size: 112 << 20, rebuild_after_s: 120 };
+        let settings = Replication {
+            copies: 2,
+            min_copies: 1,
+            size: 112 << 20,
+            is_elastic: false,
+            rebuild_after_s: 120,
+        };
         assert_eq!(request.over(None), Ok(Some(settings)));
         assert!(request.over(Some(Replication { size: 128 << 20, ..settings })).is_err());
         for table in [

@@ -113,7 +113,13 @@ impl Core {
 
     /// What the jobs of each namespace have, as far as it is known here.
     pub fn usage(&self) -> BTreeMap<String, Usage> {
-        quota::usage(self.view())
+        let mut all = quota::usage(self.view());
+        for mirror in self.state().mirrors() {
+            let used = all.entry(mirror.namespace.clone()).or_default();
+            used.volumes += 1;
+            used.volume_bytes += self.mirror_size(mirror);
+        }
+        all
     }
 
     /// The images to fetch in advance, in case another node's service fails over to this one.
@@ -185,6 +191,29 @@ impl Core {
     /// This node and all other members.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.cluster.members()
+    }
+
+    /// Whether this agent is stopping its tasks in order to exit.
+    pub fn is_exiting(&self) -> bool {
+        self.cluster.draining()
+    }
+
+    /// Whether a reachable node other than this one accepts work, and could run the group.
+    pub fn has_other_node_for(&self, group: &gossip_core::spec::GroupSpec) -> bool {
+        self.cluster.alive().iter().any(|node| {
+            *node != self.me()
+                && !self.cluster.declines(node)
+                && crate::policy::feasibility::could_run(self.view(), node, group)
+        })
+    }
+
+    pub fn sides(&self) -> crate::Sides {
+        crate::Sides::of(&self.cluster)
+    }
+
+    /// Whether this node goes on while the other of two is lost. `None` unless a tie-breaker decides.
+    pub fn has_won_tie(&self) -> Option<bool> {
+        crate::policy::once::has_won(&self.cluster)
     }
 
     /// Whether this node came from a backup, and has yet to be taken in.

@@ -15,6 +15,7 @@ use super::Core;
 use crate::effect::Now;
 use crate::policy::job_status;
 use crate::policy::volumes::copies::Volume;
+use crate::policy::volumes::mirror_space::{self, Addition, Refusal};
 use crate::policy::volumes::records::{self, TaskEvent, VolumeChange};
 use crate::policy::volumes::{has_volumes, mirrors, moves, recovery};
 use crate::view::volume_views::VolumeView;
@@ -53,8 +54,35 @@ impl Core {
         &self,
         mirror: &Mirror,
         failing: &BTreeSet<NodeId>,
+        distant: &BTreeSet<NodeId>,
     ) -> Option<mirrors::MirrorPlacement> {
-        mirrors::placement(self.view(), mirror, failing)
+        mirrors::placement(self.view(), mirror, failing, distant)
+    }
+
+    /// The space that each copy of a replicated volume takes.
+    pub fn mirror_size(&self, mirror: &Mirror) -> u64 {
+        mirror_space::size(&self.cluster, mirror)
+    }
+
+    /// The most that its namespace's quota lets an elastic volume take.
+    pub fn mirror_allowance(&self, mirror: &Mirror) -> Option<u64> {
+        mirror_space::allowed(&self.cluster, mirror)
+    }
+
+    /// Checks the limits on replicated volumes, and chooses a new one's primary.
+    pub fn admit_mirror(
+        &self,
+        pending: &[Addition],
+        new: &Addition,
+    ) -> Result<Option<NodeId>, Refusal> {
+        mirror_space::admit(&self.cluster, pending, new)
+    }
+
+    /// Whether a node accepts work, and could run these groups.
+    pub fn could_run(&self, node: &NodeId, groups: &[gossip_core::spec::GroupSpec]) -> bool {
+        let is_eligible =
+            |group| crate::policy::eligibility::appears_eligible(self.view(), node, group);
+        !self.cluster.declines(node) && groups.iter().all(is_eligible)
     }
 
     /// Whether a task that mounts this replicated volume is waiting for a node.

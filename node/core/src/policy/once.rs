@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
+use gossip_core::mirror;
 use gossip_core::moment::Moment;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss};
@@ -14,17 +15,46 @@ use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use super::volumes::copies::Volume;
 use crate::cluster::Cluster;
 
-/// True for at most one side of a partition: the larger one, or of two halves that with the lowest id.
-pub fn is_deciding(members: &BTreeSet<NodeId>, is_on_side: impl Fn(&NodeId) -> bool) -> bool {
-    let side = members.iter().filter(|node| is_on_side(node)).count();
-    2 * side > members.len()
-        || (2 * side == members.len() && members.first().is_some_and(is_on_side))
+/// The members, and the one that decides between two halves of them.
+#[derive(Clone, Debug)]
+pub struct Sides {
+    pub members: BTreeSet<NodeId>,
+    favoured: Option<NodeId>,
+}
+
+impl Sides {
+    /// The lowest id is favoured, unless a tie-breaker chooses.
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let members = cluster.members();
+        let favoured = match has_won(cluster) {
+            Some(has_won) => has_won.then(|| cluster.me()),
+            None => members.first().copied(),
+        };
+        Self { members, favoured }
+    }
+
+    /// True for at most one side of a partition.
+    pub fn is_deciding(&self, is_on_side: impl Fn(&NodeId) -> bool) -> bool {
+        let side = self.members.iter().filter(|node| is_on_side(node)).count();
+        2 * side > self.members.len()
+            || (2 * side == self.members.len() && self.favoured.as_ref().is_some_and(is_on_side))
+    }
+}
+
+/// For two members with a tie-breaker: whether this one has the only vote of the oldest replicated volume.
+pub(crate) fn has_won(cluster: &Cluster) -> Option<bool> {
+    let state = cluster.state();
+    state.version_of(&mirror::tiebreaker_object()).filter(|_| cluster.members().len() == 2)?;
+    let oldest = state.mirrors().min_by_key(|own| (own.created, own.id))?;
+    let copy = cluster.card().volumes.get(&mirror::directory(oldest.id));
+    let report = copy.and_then(|copy| copy.mirror.as_deref());
+    Some(report.is_some_and(|own| own.voters.iter().eq([&cluster.me()])))
 }
 
 /// The nodes whose answers decide a contested call.
 #[derive(Clone, Debug)]
 pub struct Deciders {
-    members: BTreeSet<NodeId>,
+    sides: Sides,
     /// The members that may have created the run or volume without this node knowing of it yet.
     ahead: BTreeSet<NodeId>,
 }
@@ -32,17 +62,17 @@ pub struct Deciders {
 impl Deciders {
     pub(crate) fn new(cluster: &Cluster, now: Moment) -> Self {
         let ahead = cluster.others().filter(|node| cluster.contact().is_behind(node, now));
-        Self { members: cluster.members(), ahead: ahead.collect() }
+        Self { sides: Sides::of(cluster), ahead: ahead.collect() }
     }
 
     pub(crate) fn agree(&self, has_answered: impl Fn(&NodeId) -> bool) -> bool {
-        is_deciding(&self.members, |node| has_answered(node) && !self.ahead.contains(node))
+        self.sides.is_deciding(|node| has_answered(node) && !self.ahead.contains(node))
     }
 }
 
 pub(crate) fn is_deciding_side(cluster: &Cluster) -> bool {
     let alive = cluster.alive();
-    is_deciding(&cluster.members(), |node| alive.contains(node))
+    Sides::of(cluster).is_deciding(|node| alive.contains(node))
 }
 
 /// Why this node is not on the deciding side, and what to do about it.

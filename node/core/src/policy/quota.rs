@@ -79,7 +79,7 @@ fn idle_reservations(cluster: &Cluster) -> ResourceSet {
 }
 
 fn idle_usage(cluster: &Cluster, namespace: &str) -> Usage {
-    Usage { resources: idle_reservations(cluster).reserved_by(namespace), tasks: 0 }
+    Usage { resources: idle_reservations(cluster).reserved_by(namespace), ..Usage::default() }
 }
 
 /// The slots that somebody has, had or is about to, each with its namespace and what it asks.

@@ -11,6 +11,7 @@
 pub(crate) mod copies;
 pub(crate) mod creation;
 pub(crate) mod host_paths;
+pub(crate) mod mirror_space;
 pub(crate) mod mirrors;
 pub(crate) mod moves;
 pub(crate) mod records;

@@ -8,11 +8,14 @@ use super::View;
 use super::volume_views::{CopyRole, VolumeView};
 use crate::policy::standby;
 use crate::policy::volumes::copies::Volume;
+use crate::policy::volumes::mirror_space;
+pub use crate::policy::volumes::mirror_space::{Addition, MIRRORS_MAX, Refusal, rounded};
 pub use crate::policy::volumes::mirrors::MirrorPlacement;
 use crate::policy::volumes::mirrors::{Companions, unavailable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplicationView {
+    /// The size of an elastic volume is the space that its data takes.
     #[serde(flatten)]
     pub settings: Replication,
     /// It is mounted at its full size, and all its copies are in sync and intact.
@@ -102,6 +105,9 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         if damage.conflicting_blocks > 0 {
             problems.push(format!("the copies of volume {name} differed in {} blocks that had no checksum, and the primary's were used; check the data, then delete the others, which are in DATA/run/mirrors/{}/conflicts on {}", damage.conflicting_blocks, copy.id, copy.node));
         }
+        if is_available && report.slow.contains(&node) {
+            problems.push(format!("volume {name} is slowed by the disk of {}, which takes over ten times as long as another copy's; check that disk, or add a node that can take the copy", copy.node));
+        }
         let mounted = own.is_mounted && !own.is_held && is_primary;
         copy.moving_to = companions
             .requested()
@@ -127,7 +133,7 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
         (replicas.len() + 1 >= settings.copies.max(2).into(), report.size >= settings.size);
     let automatic_failover = is_available
         && !replicas.is_empty()
-        && report.voters.len() > 1
+        && (report.voters.len() > 2 || report.has_tiebreaker)
         && report.voters.iter().all(|node| is_up(&node));
     let obstacle = match report.primary.filter(|_| automatic_failover) {
         Some(primary) => companions.failover_obstacle(core, primary, &replicas),
@@ -158,7 +164,7 @@ pub(super) fn add_replication(core: View<'_>, volume: &Volume<'_>, view: &mut Vo
     problems
         .extend(problem.filter(|_| is_available).map(|problem| format!("volume {name} {problem}")));
     view.replication = Some(ReplicationView {
-        settings,
+        settings: Replication { size: mirror_space::size(cluster, mirror), ..settings },
         healthy: is_available && is_complete && has_size && is_intact,
         automatic_failover: automatic_failover && has_images && !has_immovable_jobs,
         has_immovable_jobs,

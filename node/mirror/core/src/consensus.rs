@@ -59,7 +59,9 @@ pub(crate) struct Proposal<N: Node> {
     ballot: Ballot<N>,
     value: Record<N>,
     phase: Phase<N>,
-    replied: BTreeSet<N>,
+    /// `None` is the tie-breaker.
+    replied: BTreeSet<Option<N>>,
+    pub(crate) asks_tiebreaker: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,13 +72,14 @@ enum Phase<N> {
 }
 
 pub(crate) enum Outcome<N: Node> {
-    Prepared(Ballot<N>, Record<N>),
+    Prepared(Record<N>),
     Chosen(Record<N>),
 }
 
 impl<N: Node> Proposal<N> {
     pub(crate) fn new(ballot: Ballot<N>, value: Record<N>) -> Self {
-        Self { ballot, value, phase: Phase::Preparing(None), replied: BTreeSet::new() }
+        let (phase, replied) = (Phase::Preparing(None), BTreeSet::new());
+        Self { ballot, value, phase, replied, asks_tiebreaker: false }
     }
 
     /// The request of the current phase, which may be repeated.
@@ -91,7 +94,12 @@ impl<N: Node> Proposal<N> {
         by > self.ballot
     }
 
-    pub(crate) fn count(&mut self, voter: N, vote: Vote<N>, majority: usize) -> Option<Outcome<N>> {
+    pub(crate) fn count(
+        &mut self,
+        voter: Option<N>,
+        vote: Vote<N>,
+        majority: usize,
+    ) -> Option<Outcome<N>> {
         match (self.phase, vote) {
             (Phase::Preparing(highest), Vote::Promise(ballot, accepted))
                 if ballot == self.ballot =>
@@ -111,7 +119,7 @@ impl<N: Node> Proposal<N> {
         }
         self.replied.clear();
         Some(match std::mem::replace(&mut self.phase, Phase::Accepting) {
-            Phase::Preparing(_) => Outcome::Prepared(self.ballot, self.value.clone()),
+            Phase::Preparing(_) => Outcome::Prepared(self.value.clone()),
             Phase::Accepting => Outcome::Chosen(self.value.clone()),
         })
     }

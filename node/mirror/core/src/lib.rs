@@ -19,6 +19,7 @@ mod machine;
 mod presence;
 mod record;
 mod tenure;
+mod tiebreaker;
 
 pub use self::consensus::{Acceptor, Ballot, Vote};
 pub use self::lineage::{Lineage, Position};
@@ -26,6 +27,7 @@ pub use self::machine::{Body, Effect, Input, Machine, Message, PING_EVERY, Peer,
 pub use self::presence::Presence;
 pub use self::record::{Era, Incarnation, Node, Record, Term, Version};
 pub use self::tenure::{Goal, Progress, Tenure};
+pub use self::tiebreaker::{Question, TRUST_FOR, TiebreakerUse};
 
 /// Milliseconds of a clock that never goes back, and that runs while the host is suspended.
 pub type Millis = u64;

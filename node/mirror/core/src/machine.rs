@@ -2,22 +2,24 @@
 //!
 //! Messages may be lost, repeated and reordered. Each carries its sender's newest record.
 
+mod asking;
+mod voting;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::{Outcome, Proposal};
+use crate::consensus::Proposal;
 use crate::presence::loses_majority;
 use crate::{
-    Acceptor, Ballot, Era, Goal, Incarnation, Lineage, Millis, Node, PROMOTE_AFTER, Position,
-    Presence, Progress, Record, Tenure, Term, Vote,
+    Acceptor, Era, Goal, Incarnation, Lineage, Millis, Node, PROMOTE_AFTER, Position, Presence,
+    Progress, Question, Record, Tenure, Term, Version, Vote,
 };
 
 /// Pings are due at multiples of this, so those of all volumes can travel together.
 pub const PING_EVERY: Millis = 1_000;
 /// A peer that was heard this recently can get a copy or a vote.
 const RECENT: Millis = 3_000;
-const RETRY_AFTER: Millis = 500;
 /// How long a new primary waits to hear whether an in-sync replica is ahead of it. One that has lost
 /// its position has lost its checksums too, so any replica is the better copy.
 const WAIT_POSITIONS: Millis = 3_000;
@@ -81,6 +83,8 @@ pub struct Message<N: Node> {
     presence: Presence,
     #[serde(default)]
     needs_you: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tiebreaker: Option<Incarnation>,
     pub body: Body<N>,
 }
 
@@ -125,6 +129,11 @@ pub enum Input<N: Node> {
     /// This node has left the cluster for good.
     Removed(N),
     Presence(Presence),
+    /// The incarnation of the tie-breaker, while this node can use it.
+    Tiebreaker(Option<Incarnation>),
+    /// The tie-breaker has answered a question about this version, and has forgotten nothing that
+    /// earlier answers showed.
+    Answer(Version<N>, Option<Vote<N>>),
 }
 
 /// They are performed in order. If `Save` fails, the machine must be dropped.
@@ -133,6 +142,7 @@ pub enum Effect<N: Node> {
     /// Write [`Machine::stored`] to disk, before acting on anything else that the machine reports.
     Save,
     Send(N, Box<Message<N>>),
+    Ask(Question<N>),
 }
 
 /// The last message of another node.
@@ -142,6 +152,8 @@ pub struct Peer {
     pub incarnation: Incarnation,
     pub is_diverged: bool,
     pub presence: Presence,
+    /// The incarnation of the tie-breaker that it can use.
+    pub tiebreaker: Option<Incarnation>,
     /// Only a primary clears it, to let this node exit.
     needs_me: bool,
 }
@@ -159,6 +171,7 @@ pub struct Machine<N: Node> {
     knows_lineage: bool,
     tenure: Option<Tenure<N>>,
     /// A sole voter that restarts waits for the other holders, since one may have been promoted.
+    /// With a tie-breaker it does not, because a single loss then needs no operator.
     awaited: BTreeSet<N>,
     peers: BTreeMap<N, Peer>,
     primary_heard: Millis,
@@ -167,6 +180,13 @@ pub struct Machine<N: Node> {
     next_ping: Millis,
     next_try: Millis,
     outbox: Vec<(N, Body<N>)>,
+    tiebreaker: Option<Incarnation>,
+    /// When the trust in the tie-breaker was last renewed, and when it is read next.
+    trusted_at: Option<Millis>,
+    next_read: Millis,
+    /// The voters that have left the cluster for good.
+    removed: BTreeSet<N>,
+    questions: Vec<Question<N>>,
 }
 
 impl<N: Node> Machine<N> {
@@ -176,7 +196,7 @@ impl<N: Node> Machine<N> {
             .as_ref()
             .filter(|record| record.is_primary(me, stored.incarnation) && !stored.is_diverged);
         let holders = own
-            .filter(|record| record.voters.len() == 1)
+            .filter(|record| record.voters.len() == 1 && record.tiebreaker.is_none())
             .into_iter()
             .flat_map(|record| &record.holders);
         let (tenure, awaited) =
@@ -198,6 +218,11 @@ impl<N: Node> Machine<N> {
             next_ping: now,
             next_try: now,
             outbox: Vec::new(),
+            tiebreaker: None,
+            trusted_at: None,
+            next_read: now,
+            removed: BTreeSet::new(),
+            questions: Vec::new(),
         };
         machine.announce_stamp(now);
         machine
@@ -222,6 +247,10 @@ impl<N: Node> Machine<N> {
 
     pub fn presence(&self) -> Presence {
         self.presence
+    }
+
+    pub fn tiebreaker(&self) -> Option<Incarnation> {
+        self.tiebreaker
     }
 
     /// Whether the primary is another node, which is up and has not released this one.
@@ -277,6 +306,7 @@ impl<N: Node> Machine<N> {
             history,
             presence: self.presence,
             needs_you: true,
+            tiebreaker: self.tiebreaker,
             body,
         }))
     }
@@ -319,19 +349,25 @@ impl<N: Node> Machine<N> {
             Input::Force(number) => self.force(now, number),
             Input::Removed(node) => {
                 self.awaited.remove(&node);
+                let is_voter = self.record().is_some_and(|own| own.voters.contains_key(&node));
+                self.removed.extend(is_voter.then_some(node));
                 self.tenure.iter_mut().for_each(|tenure| tenure.note_removal(node));
             }
             Input::Presence(presence) => {
                 self.presence = presence;
                 self.broadcast(now, self.contacts(), Body::Newer);
             }
+            Input::Tiebreaker(tiebreaker) => self.tiebreaker = tiebreaker,
+            Input::Answer(version, vote) => self.note_answer(now, version, vote),
         }
         if !is_routine {
+            self.watch_tiebreaker(now);
             self.propose(now);
             self.ping(now);
             self.open(now);
         }
         out.extend(std::mem::take(&mut self.is_dirty).then_some(Effect::Save));
+        out.extend(self.questions.drain(..).map(Effect::Ask));
         let Some(record) = &self.stored.record else { return };
         self.tenure.iter_mut().for_each(|tenure| tenure.release(now, record));
         for (to, body) in std::mem::take(&mut self.outbox) {
@@ -342,7 +378,7 @@ impl<N: Node> Machine<N> {
     }
 
     fn receive(&mut self, now: Millis, from: N, message: Message<N>) {
-        let (presence, needs_me) = (message.presence, message.needs_you);
+        let Message { presence, needs_you: needs_me, tiebreaker, .. } = message;
         let Message { incarnation, is_diverged, record, stamp, your_stamp, history, body, .. } =
             message;
         if your_stamp
@@ -354,7 +390,9 @@ impl<N: Node> Machine<N> {
         }
         self.is_dirty |= self.stored.note_stamp(from, incarnation, stamp);
         self.tenure.iter_mut().for_each(|tenure| tenure.note_incarnation(from, incarnation));
-        self.peers.insert(from, Peer { heard: now, incarnation, is_diverged, presence, needs_me });
+        self.review_trust(now);
+        let peer = Peer { heard: now, incarnation, is_diverged, presence, tiebreaker, needs_me };
+        self.peers.insert(from, peer);
         self.awaited.remove(&from);
         match self.record().map(|own| own.version).cmp(&Some(record.version)) {
             std::cmp::Ordering::Less => self.adopt(now, record),
@@ -404,6 +442,7 @@ impl<N: Node> Machine<N> {
             incarnation: self.stored.incarnation,
             is_diverged: false,
             presence: self.presence,
+            tiebreaker: self.tiebreaker,
             needs_me: false,
         };
         let mut peers = self.peers.clone();
@@ -455,41 +494,11 @@ impl<N: Node> Machine<N> {
                 if !is_primary && !self.misses_primary(now) => {}
             Body::Vote(Vote::Prepare(ballot)) => self.vote(now, ballot, None),
             Body::Vote(Vote::Accept(ballot, value)) => self.vote(now, ballot, Some(value)),
-            Body::Vote(Vote::Refused(higher)) => {
-                self.highest_round = self.highest_round.max(higher.0);
-                self.proposal.take_if(|proposal| proposal.is_outbid(higher));
-            }
-            Body::Vote(vote) if is_voter => {
-                match self
-                    .proposal
-                    .as_mut()
-                    .and_then(|proposal| proposal.count(from, vote, record.majority()))
-                {
-                    Some(Outcome::Prepared(ballot, value)) => {
-                        self.tenure
-                            .iter_mut()
-                            .for_each(|tenure| tenure.note_proposal(self.me, &value));
-                        let voters = record.voters.keys().copied().collect();
-                        self.broadcast(now, voters, Body::Vote(Vote::Accept(ballot, value)));
-                    }
-                    Some(Outcome::Chosen(value)) => {
-                        let former = self.contacts();
-                        self.adopt(now, value);
-                        self.broadcast(now, former, Body::Newer);
-                    }
-                    None => {}
-                }
+            Body::Vote(vote) if is_voter || matches!(vote, Vote::Refused(_)) => {
+                self.count(now, Some(from), vote);
             }
             Body::Pong(..) | Body::Newer | Body::Vote(_) => {}
         }
-    }
-
-    /// A node without a vote answers too, so that it never proposes the same ballot twice.
-    fn vote(&mut self, now: Millis, ballot: Ballot<N>, value: Option<Record<N>>) {
-        let before = self.stored.acceptor.clone();
-        let reply = self.stored.acceptor.answer(ballot, value);
-        self.is_dirty |= self.stored.acceptor != before;
-        self.send(now, ballot.1, Body::Vote(reply));
     }
 
     fn misses_primary(&self, now: Millis) -> bool {
@@ -518,6 +527,7 @@ impl<N: Node> Machine<N> {
         self.awaited.clear();
         // These are about the old record, and would be sent with the new one.
         self.outbox.clear();
+        self.questions.clear();
     }
 
     fn force(&mut self, now: Millis, number: u32) {
@@ -552,42 +562,5 @@ impl<N: Node> Machine<N> {
             self.next_ping = (now + 1).next_multiple_of(PING_EVERY);
             self.broadcast(now, self.contacts(), Body::Ping(now, self.nonce));
         }
-    }
-
-    fn next_record(&self, now: Millis) -> Option<Record<N>> {
-        let record = self.record()?;
-        if let Some(tenure) = self.tenure() {
-            let peers = self.recent_peers(now);
-            return tenure.next_record(now, record, &peers).filter(|_| self.awaited.is_empty());
-        }
-        // Replicas take turns, so that they seldom compete.
-        let turn =
-            record.in_sync.range(..self.me).filter(|(node, _)| **node != record.primary).count()
-                as u64;
-        let is_due = self.misses_primary(now.saturating_sub(turn * PING_EVERY));
-        (is_due && self.is_in_sync() && record.voters.len() > 1).then(|| {
-            let mut next = record.clone();
-            next.in_sync.remove(&record.primary);
-            next.set_primary(self.me);
-            next
-        })
-    }
-
-    fn propose(&mut self, now: Millis) {
-        let Some(mut next) = (now >= self.next_try).then(|| self.next_record(now)).flatten() else {
-            return;
-        };
-        self.next_try = now + RETRY_AFTER + self.nonce % RETRY_AFTER;
-        let proposal = self.proposal.get_or_insert_with(|| {
-            next.version.1 += 1;
-            self.tenure.iter_mut().for_each(|tenure| tenure.note_proposal(self.me, &next));
-            let round =
-                self.stored.acceptor.promised.map_or(0, |ballot| ballot.0).max(self.highest_round);
-            Proposal::new(Ballot(round.saturating_add(1), self.me, self.stored.incarnation), next)
-        });
-        let request = Body::Vote(proposal.request());
-        let voters =
-            self.record().into_iter().flat_map(|record| record.voters.keys()).copied().collect();
-        self.broadcast(now, voters, request);
     }
 }

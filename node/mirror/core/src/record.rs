@@ -36,6 +36,9 @@ pub struct Record<N: Node> {
     pub holders: BTreeSet<N>,
     /// A majority of these chooses the next record.
     pub voters: BTreeMap<N, Incarnation>,
+    /// The incarnation of the cluster's tie-breaker. It votes only beside exactly two voters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiebreaker: Option<Incarnation>,
     /// With fewer copies in sync, flushes wait.
     pub min_copies: u8,
     /// This era began with all writes that were acknowledged up to that record.
@@ -53,6 +56,7 @@ impl<N: Node> Record<N> {
             in_sync: only.clone(),
             holders: [era.1].into(),
             voters: only,
+            tiebreaker: None,
             min_copies,
             covers: None,
         }
@@ -74,6 +78,11 @@ impl<N: Node> Record<N> {
         self.voters.get(&node) == Some(&incarnation)
     }
 
+    pub fn voting_tiebreaker(&self) -> Option<Incarnation> {
+        self.tiebreaker.filter(|_| self.voters.len() == 2)
+    }
+
+    /// Two voters need two votes, with or without the tie-breaker.
     pub(crate) fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }

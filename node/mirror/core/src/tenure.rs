@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::presence::loses_majority;
-use crate::{Incarnation, LEASE, Millis, Node, Peer, Position, Presence, Record};
+use crate::{
+    Incarnation, LEASE, Millis, Node, Peer, Position, Presence, Record, TiebreakerUse, tiebreaker,
+};
 
 /// How long a flush waits for a replica that is disconnected, being compared, or slow.
 const WAIT_DISCONNECTED: Millis = 1_000;
@@ -24,6 +26,8 @@ pub struct Goal<N: Node> {
     pub holders: BTreeSet<N>,
     /// Empty if the cluster is too small for a majority. The primary then has the only vote.
     pub voters: BTreeSet<N>,
+    #[serde(default)]
+    pub tiebreaker: TiebreakerUse,
     pub min_copies: u8,
 }
 
@@ -204,7 +208,7 @@ impl<N: Node> Tenure<N> {
     ) {
         if new.voters.len() > 1 {
             self.former_voters = None;
-        } else if loses_majority(old, peers) {
+        } else if old.voters.len() > 2 && loses_majority(old, peers) {
             self.former_voters = Some(old.voters.clone());
         }
     }
@@ -312,6 +316,7 @@ impl<N: Node> Tenure<N> {
             if let Some(goal) = &self.goal {
                 self.approach(goal, &mut next, peers);
             }
+            self.update_tiebreaker(record, &mut next, peers);
             match (peers.get(&next.primary).map(|own| own.presence), &self.former_voters) {
                 (Some(Presence::Staying), _) if loses_majority(&next, peers) => {
                     next.give_primary_the_only_vote();
@@ -342,6 +347,32 @@ impl<N: Node> Tenure<N> {
             {
                 next.in_sync.remove(&node);
             }
+        }
+    }
+
+    /// Two nodes share the votes only while either could go on with the tie-breaker's.
+    fn update_tiebreaker(&self, old: &Record<N>, next: &mut Record<N>, peers: &BTreeMap<N, Peer>) {
+        let (wish, votes) =
+            (self.goal.as_ref().map(|goal| goal.tiebreaker), old.voting_tiebreaker().is_some());
+        if next.voters.len() > 2 || wish == Some(TiebreakerUse::Unused) {
+            next.tiebreaker = None;
+        }
+        let is_wanted = wish.map_or(votes, |wish| wish == TiebreakerUse::Wanted);
+        let partner = tiebreaker::partner(old.primary, next, peers)
+            .filter(|(node, _)| is_wanted && (votes || self.is_current(*node)));
+        match (partner, next.voters.len()) {
+            (Some((_, tiebreaker)), ..=2) => {
+                (next.voters, next.tiebreaker) = (next.in_sync.clone(), Some(tiebreaker));
+            }
+            (None, ..=2) if votes => {
+                // The tie-breaker's record then tells a silent node that it may be stale.
+                if next.in_sync.len() > next.min_copies.into() {
+                    next.in_sync
+                        .retain(|node, _| *node == next.primary || peers.contains_key(node));
+                }
+                next.give_primary_the_only_vote();
+            }
+            _ => {}
         }
     }
 

@@ -1,16 +1,22 @@
 //! A TCP connection between two members, authenticated and encrypted with Noise and their node keys.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, Either, select};
 use gossip_core::id::NodeId;
 use gossip_core::sign::x25519_public_key;
 use mirror_core::Millis;
+use rustix::io::Errno;
+use rustix::net::RecvFlags;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
+use super::executor::{self, Watched};
+use super::system::sleep;
 use crate::Config;
 use crate::frames::invalid;
 use crate::host::{self, Socket as _};
@@ -18,7 +24,8 @@ use crate::host::{self, Socket as _};
 const PATTERN: &str = "Noise_IK_25519_ChaChaPoly_SHA256";
 const PROTOCOL: &[u8] = b"starling mirror 1\0";
 const MESSAGE_BYTES: usize = u16::MAX as usize;
-const PAYLOAD_BYTES: usize = MESSAGE_BYTES - 16;
+const TAG_BYTES: usize = 16;
+const PAYLOAD_BYTES: usize = MESSAGE_BYTES - TAG_BYTES;
 /// Also how long a read waits, until the user of the channel sets another limit.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 /// A peer that accepts no bytes for this long has a stalled disk.
@@ -91,10 +98,11 @@ impl Channel {
         let buffer = || vec![0; MESSAGE_BYTES + 2];
         Ok(Self {
             input: Input {
-                socket: BufReader::new(socket.clone()),
+                socket: Watched::new(Arc::clone(&socket.0))?,
                 keys: Arc::clone(&keys),
                 nonce: 0,
-                message: buffer(),
+                messages: vec![0; 2 * (MESSAGE_BYTES + 2)],
+                received: 0..0,
                 plain: buffer(),
                 unread: 0..0,
             },
@@ -144,15 +152,20 @@ fn send(
     buffer: &mut [u8],
     fill: impl FnOnce(&mut [u8]) -> Result<usize, snow::Error>,
 ) -> io::Result<()> {
+    executor::share_work();
     let length = fill(&mut buffer[2..]).map_err(invalid)?;
     buffer[..2].copy_from_slice(&u16::try_from(length).map_err(invalid)?.to_be_bytes());
     (&*socket.0).write_all(&buffer[..length + 2])
 }
 
+fn closed() -> io::Error {
+    io::Error::other("the connection was closed")
+}
+
 fn receive<'a>(from: &mut impl Read, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
     let mut length = [0; 2];
     from.read_exact(&mut length).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => io::Error::other("the connection was closed"),
+        io::ErrorKind::UnexpectedEof => closed(),
         _ => error,
     })?;
     let message = buffer
@@ -161,26 +174,75 @@ fn receive<'a>(from: &mut impl Read, buffer: &'a mut [u8]) -> io::Result<&'a [u8
     from.read_exact(message).map(|()| &*message)
 }
 
+/// It waits without a thread.
 pub(crate) struct Input {
-    socket: BufReader<Socket>,
+    socket: Watched<Arc<TcpStream>>,
     keys: Arc<StatelessTransportState>,
     nonce: u64,
-    message: Vec<u8>,
+    /// With their lengths. The last may be incomplete.
+    messages: Vec<u8>,
+    received: Range<usize>,
     plain: Vec<u8>,
     unread: Range<usize>,
 }
 
-impl Read for Input {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.unread.is_empty() {
-            let message = receive(&mut self.socket, &mut self.message)?;
+impl Input {
+    /// Receives until this many bytes are at hand.
+    async fn fill(&mut self, count: usize) -> io::Result<()> {
+        if self.received.is_empty() || self.received.start + count > self.messages.len() {
+            self.messages.copy_within(self.received.clone(), 0);
+            self.received = 0..self.received.len();
+        }
+        while self.received.len() < count {
+            let free = &mut self.messages[self.received.end..];
+            match rustix::net::recv(&self.socket.inner, free, RecvFlags::DONTWAIT) {
+                Ok((0, _)) => return Err(closed()),
+                Ok((length, _)) => self.received.end += length,
+                Err(Errno::AGAIN) => {
+                    let limit = self.socket.inner.read_timeout()?.unwrap_or(HANDSHAKE_WITHIN);
+                    let (input, end) = (pin!(self.socket.readable()), pin!(sleep(limit)));
+                    if let Either::Right(_) = select(input, end).await {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                }
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how much of the buffer it has filled.
+    async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() {
+            self.fill(2).await?;
+            let length = [0, 1].map(|index| self.messages[self.received.start + index]);
+            let length = usize::from(u16::from_be_bytes(length));
+            self.fill(2 + length).await?;
+            let (message, nonce) =
+                (&self.messages[self.received.start + 2..][..length], self.nonce);
+            (self.received.start, self.nonce) = (self.received.start + 2 + length, nonce + 1);
+            if buffer.len() >= length {
+                return self.keys.read_message(nonce, message, buffer).map_err(invalid);
+            }
             self.unread =
-                0..self.keys.read_message(self.nonce, message, &mut self.plain).map_err(invalid)?;
-            self.nonce += 1;
+                0..self.keys.read_message(nonce, message, &mut self.plain).map_err(invalid)?;
         }
         let length = (&self.plain[self.unread.clone()]).read(buffer)?;
         self.unread.start += length;
         Ok(length)
+    }
+}
+
+impl host::Input for Input {
+    fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let mut filled = 0;
+            while filled < buffer.len() {
+                filled += self.read(&mut buffer[filled..]).await?;
+            }
+            Ok(())
+        })
     }
 }
 
@@ -193,21 +255,33 @@ pub(crate) struct Output {
     plain: Vec<u8>,
 }
 
+impl Output {
+    fn send_message(&mut self, plain: &[u8]) -> io::Result<()> {
+        let sent = send(&self.socket, &mut self.message, |message| {
+            self.keys.write_message(self.nonce, plain, message)
+        });
+        self.nonce += 1;
+        sent.inspect_err(|_| self.socket.close())
+    }
+}
+
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.plain.len() == PAYLOAD_BYTES {
             self.flush()?;
         }
-        self.plain.write(&bytes[..bytes.len().min(PAYLOAD_BYTES - self.plain.len())])
+        match bytes.get(..PAYLOAD_BYTES).filter(|_| self.plain.is_empty()) {
+            Some(whole) => self.send_message(whole).map(|()| whole.len()),
+            None => self.plain.write(&bytes[..bytes.len().min(PAYLOAD_BYTES - self.plain.len())]),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let sent = send(&self.socket, &mut self.message, |message| {
-            self.keys.write_message(self.nonce, &self.plain, message)
-        });
-        self.nonce += 1;
-        self.plain.clear();
-        sent.inspect_err(|_| self.socket.close())
+        let mut plain = std::mem::take(&mut self.plain);
+        let sent = if plain.is_empty() { Ok(()) } else { self.send_message(&plain) };
+        plain.clear();
+        self.plain = plain;
+        sent
     }
 }
 
@@ -217,6 +291,7 @@ mod tests {
     use gossip_core::sign::Key;
 
     use super::*;
+    use crate::daemon::system::block_on;
 
     /// What node 1, which knows only node 2, receives from a client that expects `server`.
     fn exchange(client: u8, server: u8, bytes: &[u8]) -> io::Result<Vec<u8>> {
@@ -241,11 +316,8 @@ mod tests {
             let identify =
                 |found: &[u8]| (x25519_public_key(&key(2).id())? == found).then(|| key(2).id());
             let mut received = vec![0; bytes.len()];
-            Channel::accept(listener.accept()?.0, &config(1), identify)?
-                .1
-                .input
-                .read_exact(&mut received)
-                .map(|()| received)
+            let (_, mut channel) = Channel::accept(listener.accept()?.0, &config(1), identify)?;
+            block_on(host::Input::receive(&mut channel.input, &mut received)).map(|()| received)
         })
     }
 

@@ -2,38 +2,40 @@
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, UNIX_EPOCH};
+use std::task::Poll;
+use std::time::Duration;
 
-use fuser::{
-    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
-    ReplyWrite, Request, Session, SessionACL, WriteFlags,
-};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, openat, statx};
-use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsmount, fsopen,
-};
+use futures::poll;
+use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, StatxFlags, openat, statx};
+use rustix::io::Errno;
+use rustix::mount::MountFlags;
 
-use super::system::block_on;
-use crate::Blocks;
+use super::executor::{self, Watched};
+use super::fuse::{self, Operation};
+use super::system::sleep;
+use crate::storage::buffer::Buffer;
+use crate::{Blocks, mounts};
 
 /// The loop device has this many reads and writes in flight, and one flush.
-const BACKGROUND_MAX: u16 = 3;
+const IN_FLIGHT: u16 = 8;
 /// One stays free while I/O is held, because every `mount` asks each loop device's file for its status.
-const THREADS: usize = BACKGROUND_MAX as usize + 2;
-const WRITE_BYTES_MAX: u32 = 512 << 10;
+const WORKERS: u16 = IN_FLIGHT + 2;
 
 /// How many seconds the requests of an export that has ended may still take.
 const ABORT_AFTER: u32 = 3;
 
 struct Device<B> {
-    /// Each request holds a reference of its own.
-    blocks: Arc<B>,
+    blocks: B,
+    connection: Watched<File>,
+    /// The requests that are being served.
+    running: AtomicUsize,
     /// Handles count up from 1.
     last_opened: AtomicU64,
     last_written: AtomicU64,
@@ -42,32 +44,29 @@ struct Device<B> {
 /// The file of fusectl that fails all requests of a mount.
 fn abort_switch(path: &Path) -> io::Result<OwnedFd> {
     let connection = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?.stx_dev_minor;
-    let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    fsconfig_create(&context)?;
-    let root = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
-    Ok(openat(
-        root,
-        format!("{connection}/abort"),
-        OFlags::WRONLY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?)
+    let (root, flags) = (mounts::kernel_files("fusectl")?, OFlags::WRONLY | OFlags::CLOEXEC);
+    Ok(openat(root, format!("{connection}/abort"), flags, Mode::empty())?)
 }
 
 /// A request may wait for a hung disk for good, or for memory that only its own end would free. The
 /// tasks that wait for it could then never be killed.
-fn abort_when_stuck(blocks: &Weak<impl Blocks>, switch: &OwnedFd) {
+async fn abort_when_stuck(device: Weak<Device<impl Blocks>>, switch: OwnedFd) {
     let mut stuck_for = 0;
-    while blocks.strong_count() > 0 && stuck_for < ABORT_AFTER {
-        std::thread::sleep(Duration::from_secs(1));
-        let is_stuck =
-            blocks.strong_count() > 1 && blocks.upgrade().is_some_and(|blocks| blocks.has_ended());
+    while stuck_for < ABORT_AFTER {
+        sleep(Duration::from_secs(1)).await;
+        let Some(device) = device.upgrade() else { break };
+        // A write that is blocked in the disk has called no other worker.
+        device.connection.arm();
+        let is_stuck = device.running.load(Ordering::SeqCst) > 0 && device.blocks.has_ended();
         stuck_for = if is_stuck { stuck_for + 1 } else { 0 };
     }
     let _has_ended = rustix::io::write(switch, b"1");
 }
 
 pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
-    let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
+    let nonblocking = OFlags::NONBLOCK.bits().cast_signed();
+    let fuse =
+        File::options().read(true).write(true).custom_flags(nonblocking).open("/dev/fuse")?;
     File::create_new(path)?;
     let options = CString::new(format!(
         "fd={},rootmode=100600,user_id=0,group_id=0,allow_other,default_permissions",
@@ -80,130 +79,111 @@ pub(super) fn serve(blocks: impl Blocks, path: &Path) -> io::Result<()> {
         MountFlags::NOSUID | MountFlags::NODEV,
         &*options,
     )?;
-    let mut config = fuser::Config::default();
-    config.n_threads = Some(THREADS);
-    let blocks = Arc::new(blocks);
-    let watched = Arc::downgrade(&blocks);
+    let (connection, (running, last_opened, last_written)) =
+        (Watched::new(fuse)?, Default::default());
+    let device = Arc::new(Device { blocks, connection, running, last_opened, last_written });
     match abort_switch(path) {
-        Ok(switch) => drop(std::thread::spawn(move || abort_when_stuck(&watched, &switch))),
+        Ok(switch) => executor::spawn(abort_when_stuck(Arc::downgrade(&device), switch)),
         Err(error) => tracing::warn!(%error, "a hung export cannot be aborted"),
     }
-    let device = Device { blocks, last_opened: 0.into(), last_written: 0.into() };
-    let session = Session::from_fd(device, fuse.into(), SessionACL::All, config)?;
-    std::thread::spawn(move || {
-        session.run().inspect_err(|error| tracing::debug!(%error, "an export has ended"))
-    });
+    (0..WORKERS).for_each(|_| executor::spawn(Arc::clone(&device).work()));
     Ok(())
 }
 
-impl<B: Blocks> Filesystem for Device<B> {
-    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let _unsupported = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
-        config.set_max_background(BACKGROUND_MAX).map_err(crate::frames::invalid)?;
-        config.set_max_write(WRITE_BYTES_MAX).map(drop).map_err(crate::frames::invalid)
-    }
-
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let (size, time) = (self.blocks.size(), UNIX_EPOCH);
-        reply.attr(
-            &Duration::ZERO,
-            &FileAttr {
-                ino,
-                size,
-                blocks: size / 512,
-                atime: time,
-                mtime: time,
-                ctime: time,
-                crtime: time,
-                kind: FileType::RegularFile,
-                perm: 0o600,
-                nlink: 1,
-                uid: 0,
-                gid: 0,
-                rdev: 0,
-                flags: 0,
-                blksize: 4096,
-            },
-        );
-    }
-
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        let handle = self.last_opened.fetch_add(1, Ordering::SeqCst) + 1;
-        reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
-    }
-
-    fn read(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        size: u32,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        reply: ReplyData,
-    ) {
-        let length = self.blocks.size().saturating_sub(offset).min(size.into()) as usize;
-        match block_on(Arc::clone(&self.blocks).read(offset, length)) {
-            Ok(bytes) => reply.data(&bytes),
-            Err(_) => reply.error(Errno::EIO),
-        }
-    }
-
-    fn write(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        handle: FileHandle,
-        offset: u64,
-        bytes: &[u8],
-        _: WriteFlags,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        reply: ReplyWrite,
-    ) {
-        self.last_written.fetch_max(handle.0, Ordering::SeqCst);
-        match block_on(Arc::clone(&self.blocks).write(offset, bytes)) {
-            Ok(()) => reply.written(bytes.len().try_into().unwrap_or(0)),
-            Err(_) => reply.error(Errno::EIO),
-        }
-    }
-
-    fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
-        // The kernel syncs a new loop device's file under a lock that every `mount -o loop` needs.
-        // That must not wait for a quorum, and the device has written nothing yet.
-        if handle.0 > self.last_written.load(Ordering::SeqCst) {
-            return reply.ok();
-        }
-        match block_on(Arc::clone(&self.blocks).flush()) {
-            Ok(()) => reply.ok(),
-            Err(_) => reply.error(Errno::EIO),
-        }
-    }
-
-    /// The loop device turns discards and writes of zeros into this.
-    fn fallocate(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        handle: FileHandle,
-        offset: u64,
-        length: u64,
-        mode: FallocateFlags,
-        reply: ReplyEmpty,
-    ) {
-        let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
-        if !mode.intersects(zeroing) {
-            return reply.error(Errno::EOPNOTSUPP);
-        }
-        self.last_written.fetch_max(handle.0, Ordering::SeqCst);
-        match block_on(Arc::clone(&self.blocks).discard(offset, length)) {
-            Ok(()) => reply.ok(),
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                reply.error(Errno::EOPNOTSUPP)
+impl<B: Blocks> Device<B> {
+    /// Ends when the file is unmounted and closed.
+    async fn work(self: Arc<Self>) {
+        loop {
+            executor::share_work();
+            let mut buffer = Buffer::new();
+            match rustix::io::read(&self.connection.inner, &mut buffer[..]) {
+                Ok(length) => {
+                    self.running.fetch_add(1, Ordering::SeqCst);
+                    self.answer(&mut buffer, length).await;
+                    self.running.fetch_sub(1, Ordering::SeqCst);
+                }
+                Err(Errno::AGAIN) => {
+                    drop(buffer);
+                    self.connection.readable().await;
+                }
+                Err(Errno::INTR | Errno::NOENT) => {}
+                Err(_) => return self.connection.arm(),
             }
-            Err(_) => reply.error(Errno::EIO),
         }
+    }
+
+    /// Writes take turns anyway, so another worker is called only if this one has to wait.
+    async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut write = pin!(self.blocks.write(offset, bytes));
+        if let Poll::Ready(result) = poll!(&mut write) {
+            return result;
+        }
+        self.connection.arm();
+        write.await
+    }
+
+    fn reply(&self, number: u64, reply: Result<&[u8], Errno>) {
+        let header = fuse::header(number, reply);
+        let parts = [&header, reply.unwrap_or_default()].map(IoSlice::new);
+        let _was_aborted = rustix::io::writev(&self.connection.inner, &parts);
+    }
+
+    /// The request is at the start of the buffer.
+    async fn answer(&self, buffer: &mut Buffer, length: usize) {
+        let Some((number, operation)) = fuse::parse(&buffer[..length]) else {
+            return tracing::warn!("the kernel has sent an invalid FUSE request");
+        };
+        if !matches!(operation, Operation::Write { .. }) {
+            self.connection.arm();
+        }
+        let failed = |_: io::Error| Errno::IO;
+        let reply = match operation {
+            Operation::Init { flags } => Ok(fuse::init_reply(flags, IN_FLIGHT)),
+            Operation::GetAttributes => Ok(fuse::attributes_reply(self.blocks.size())),
+            Operation::Statistics => Ok(fuse::statistics_reply()),
+            Operation::Open => {
+                Ok(fuse::open_reply(self.last_opened.fetch_add(1, Ordering::SeqCst) + 1))
+            }
+            Operation::Read { offset, length } => {
+                let length = self.blocks.size().saturating_sub(offset).min(length as u64);
+                let bytes = &mut buffer[..length as usize];
+                let result = self.blocks.read(offset, bytes).await;
+                return self.reply(number, result.map(|()| &*bytes).map_err(failed));
+            }
+            Operation::Write { handle, offset, bytes } => {
+                self.last_written.fetch_max(handle, Ordering::SeqCst);
+                let result = self.write(offset, bytes).await;
+                result.map(|()| fuse::write_reply(bytes.len())).map_err(failed)
+            }
+            // The kernel syncs a new loop device's file under a lock that every `mount -o loop` needs.
+            // That must not wait for a quorum, and the device has written nothing yet.
+            Operation::Sync { handle } if handle > self.last_written.load(Ordering::SeqCst) => {
+                Ok(Vec::new())
+            }
+            Operation::Sync { .. } => {
+                self.blocks.flush().await.map(|()| Vec::new()).map_err(failed)
+            }
+            Operation::Allocate { handle, offset, length, mode } => {
+                self.discard(handle, offset, length, mode).await.map(|()| Vec::new())
+            }
+            Operation::Release => Ok(Vec::new()),
+            Operation::Forget => return,
+            Operation::Unsupported => Err(Errno::NOSYS),
+        };
+        self.reply(number, reply.as_deref().map_err(|error| *error));
+    }
+
+    /// The loop device turns discards and writes of zeros into `fallocate`.
+    async fn discard(&self, handle: u64, offset: u64, length: u64, mode: u32) -> Result<(), Errno> {
+        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        if !FallocateFlags::from_bits_retain(mode).intersects(zeroing) {
+            return Err(Errno::OPNOTSUPP);
+        }
+        self.last_written.fetch_max(handle, Ordering::SeqCst);
+        self.blocks.discard(offset, length).await.map_err(|error| match error.kind() {
+            io::ErrorKind::Unsupported => Errno::OPNOTSUPP,
+            _ => Errno::IO,
+        })
     }
 }
 
@@ -221,8 +201,9 @@ mod tests {
             1 << 20
         }
 
-        async fn read(&self, _: u64, length: usize) -> io::Result<Vec<u8>> {
-            Ok(vec![0; length])
+        async fn read(&self, _: u64, buffer: &mut [u8]) -> io::Result<()> {
+            buffer.fill(0);
+            Ok(())
         }
 
         async fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {

@@ -1,10 +1,10 @@
-//! The real [`Host`]: a thread for each task, blocking files, and TCP with Noise.
+//! The real [`Host`]: a pool of threads, blocking files, and TCP with Noise.
 
 use std::fs::{self, File};
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,9 +18,11 @@ use rustix::fs::{Advice, AtFlags, FallocateFlags, MemfdFlags, Mode, OFlags, Seek
 use rustix::io::Errno;
 
 use super::channel::Channel;
-use crate::host::{self, FileSystem, Host, Metadata};
+use super::executor;
+use crate::host::{self, DiskSpace, FileSystem, Host, Metadata};
 use crate::storage::blocks::{BLOCK_BYTES, ZEROS};
 use crate::storage::disk::{Directory, Disk};
+use crate::tiebreaker::Address;
 use crate::{Config, store};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -29,6 +31,11 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const EVICT_EVERY_BYTES: usize = 4 << 20;
 /// ext4 and XFS overwrite in place, and each sync flushes the whole device's cache.
 const OVERWRITING: [rustix::fs::FsWord; 2] = [0xef53, 0x5846_5342];
+const STATUS_FIELDS: StatxFlags = StatxFlags::INO
+    .union(StatxFlags::BTIME)
+    .union(StatxFlags::SIZE)
+    .union(StatxFlags::BLOCKS)
+    .union(StatxFlags::NLINK);
 
 /// Its one thread only runs the timers.
 static TIMERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
@@ -38,6 +45,11 @@ static TIMERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
 
 pub(crate) fn block_on<T>(task: impl Future<Output = T>) -> T {
     TIMERS.block_on(task)
+}
+
+pub(super) fn sleep(time: Duration) -> tokio::time::Sleep {
+    let _timers = TIMERS.enter();
+    tokio::time::sleep(time)
 }
 
 pub(crate) struct System {
@@ -76,11 +88,11 @@ impl Host for System {
     }
 
     fn sleep(&self, time: Millis) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep(Duration::from_millis(time)))
+        Box::pin(sleep(Duration::from_millis(time)))
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        std::thread::spawn(|| block_on(task));
+        executor::spawn(task);
     }
 
     fn connect(
@@ -90,14 +102,20 @@ impl Host for System {
     ) -> BoxFuture<'_, io::Result<host::Channel>> {
         Box::pin(async move {
             let config = self.config.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+            executor::share_work();
             let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)?;
             Channel::connect(stream, config, &node).map(Into::into)
         })
+    }
+
+    fn open_store(&self, address: &Address) -> Box<dyn host::Objects> {
+        crate::tiebreaker::connect(address)
     }
 }
 
 impl FileSystem for System {
     fn queue(&self) -> BoxFuture<'_, ()> {
+        executor::share_work();
         Box::pin(async {})
     }
 
@@ -108,9 +126,11 @@ impl FileSystem for System {
         Some([0, 4, 11, 15].into_iter().filter_map(field).sum()).filter(|count| *count > 0)
     }
 
-    fn free_bytes(&self) -> io::Result<u64> {
+    fn space(&self) -> io::Result<DiskSpace> {
         let disk = rustix::fs::fstatvfs(&self.root)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        let [total, free] =
+            [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        Ok(DiskSpace { total, free })
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn host::File>> {
@@ -158,8 +178,24 @@ impl SystemFile {
     fn open_direct(&self) -> Option<File> {
         rustix::fs::fstatfs(&self.file).ok().filter(|found| OVERWRITING.contains(&found.f_type))?;
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
         rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from)
+    }
+
+    /// The file without the page cache, if it can serve this request.
+    fn direct(&self, offset: u64, bytes: &[u8]) -> Option<&File> {
+        let is_aligned =
+            (offset as usize | bytes.as_ptr().addr() | bytes.len()).is_multiple_of(BLOCK_BYTES);
+        self.direct.get_or_init(|| self.open_direct()).as_ref().filter(|_| is_aligned)
+    }
+
+    fn clear(&self, flags: FallocateFlags, range: Range<u64>) -> io::Result<()> {
+        match self.fallocate(flags, &range) {
+            Err(Errno::NOTSUP | Errno::NOSPC) => range
+                .step_by(BLOCK_BYTES)
+                .try_for_each(|offset| host::File::write(self, offset, &ZEROS)),
+            result => Ok(result?),
+        }
     }
 
     fn fallocate(&self, flags: FallocateFlags, range: &Range<u64>) -> Result<(), Errno> {
@@ -173,10 +209,13 @@ impl SystemFile {
 
 impl host::File for SystemFile {
     fn metadata(&self) -> io::Result<Metadata> {
-        let fields = StatxFlags::INO | StatxFlags::BTIME | StatxFlags::SIZE | StatxFlags::NLINK;
-        let stat = rustix::fs::statx(&self.file, "", AtFlags::EMPTY_PATH, fields)?;
-        let fingerprint = runtime::volume::fingerprint(&stat);
-        Ok(Metadata { length: stat.stx_size, fingerprint, is_deleted: stat.stx_nlink == 0 })
+        let stat = rustix::fs::statx(&self.file, "", AtFlags::EMPTY_PATH, STATUS_FIELDS)?;
+        Ok(Metadata {
+            length: stat.stx_size,
+            allocated: stat.stx_blocks * 512,
+            fingerprint: runtime::volume::fingerprint(&stat),
+            is_deleted: stat.stx_nlink == 0,
+        })
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -191,15 +230,26 @@ impl host::File for SystemFile {
         self.file.write_all_at(bytes, offset)
     }
 
-    fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let Some(direct) = self.direct.get_or_init(|| self.open_direct()) else {
-            return self.write(offset, bytes).and_then(|()| self.sync());
-        };
-        let mut buffer = vec![0; bytes.len() + BLOCK_BYTES];
-        let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
-        let aligned = &mut buffer[start..][..bytes.len()];
-        aligned.copy_from_slice(bytes);
-        direct.write_all_at(aligned, offset)
+    fn read_direct(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.direct(offset, buffer).unwrap_or(&self.file).read_exact_at(buffer, offset)
+    }
+
+    fn write_direct(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        match self.direct(offset, bytes) {
+            Some(direct) => direct.write_all_at(bytes, offset),
+            None => self.write(offset, bytes),
+        }
+    }
+
+    fn start_write_back(&self) {
+        let _reported_by_the_sync = runtime::write_back(self.file.as_fd(), false);
+    }
+
+    fn write_back(&self) -> io::Result<()> {
+        match self.direct.get_or_init(|| self.open_direct()) {
+            Some(_) => runtime::write_back(self.file.as_fd(), true),
+            None => self.sync(),
+        }
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -221,12 +271,11 @@ impl host::File for SystemFile {
     }
 
     fn zero(&self, range: Range<u64>) -> io::Result<()> {
-        match self.fallocate(FallocateFlags::ZERO_RANGE, &range) {
-            Err(Errno::NOTSUP | Errno::NOSPC) => {
-                range.step_by(BLOCK_BYTES).try_for_each(|offset| self.write(offset, &ZEROS))
-            }
-            result => Ok(result?),
-        }
+        self.clear(FallocateFlags::ZERO_RANGE, range)
+    }
+
+    fn punch(&self, range: Range<u64>) -> io::Result<()> {
+        self.clear(FallocateFlags::PUNCH_HOLE, range)
     }
 
     fn evict(&self, range: Range<u64>) {

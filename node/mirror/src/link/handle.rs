@@ -29,6 +29,8 @@ pub(super) struct Session {
     pub(super) process: Option<u64>,
     /// Whether the machine knows of it.
     pub(super) is_attached: bool,
+    /// The most space that the replica can give a sparse copy.
+    pub(super) limit: Option<u64>,
 }
 
 impl Handle {
@@ -44,6 +46,10 @@ impl Handle {
 
     pub(crate) fn is_attached(&self) -> bool {
         locked(&self.0).session.as_ref().is_some_and(|session| session.is_attached)
+    }
+
+    pub(crate) fn limit(&self) -> Option<u64> {
+        locked(&self.0).session.as_ref()?.limit
     }
 
     fn disconnect_if(&self, condition: impl FnOnce(&mut Session) -> bool) {

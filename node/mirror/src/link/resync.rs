@@ -12,13 +12,13 @@ use crate::locked;
 use crate::source::repair;
 use crate::source::stream::{Connection, REPLY_WITHIN};
 use crate::storage::blocks::{
-    BLOCK, BitSet, Block, Checksum, REGION_BLOCKS, REGION_BYTES, blocks_of, bytes_of, runs, split,
-    to_bytes, to_words,
+    BLOCK, BitSet, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, blocks_of, bytes_of, runs,
+    split, to_bytes, to_words,
 };
 use crate::volume::scrub::Pacer;
 
 /// The digests in one request, and the requests in one round trip.
-const DIGESTS_MAX: u64 = 512;
+pub(crate) const DIGESTS_MAX: u64 = 512;
 const REQUESTS_MAX: usize = 32;
 /// Writes wait while this many blocks are sent.
 const RUN_BLOCKS: u64 = 64;
@@ -56,7 +56,10 @@ impl Resync<'_> {
             let mut replies = Vec::new();
             for part in batch {
                 let mut stream = source.stream().await;
-                let digests = volume.read_copy().await?.digests(part.clone()).await;
+                let mut digests = volume.read_copy().await?.digests(part.clone()).await;
+                if volume.summary().is_sparse && digests == [Digest::ZERO; DIGESTS_MAX as usize] {
+                    digests.clear();
+                }
                 let bytes = &to_bytes(digests.iter().map(|digest| digest.0));
                 let request = Frame { kind: Kind::Digests, number: part.start, bytes };
                 replies.push(stream.to(*node)?.ask(request).await?);

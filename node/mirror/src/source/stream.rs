@@ -9,7 +9,7 @@ use gossip_core::id::NodeId;
 use mirror_core::Millis;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::frames::{Frame, Kind};
+use crate::frames::{Frame, Kind, Protocol};
 use crate::host::{Host, Output};
 use crate::storage::blocks::to_bytes;
 
@@ -34,6 +34,7 @@ pub(crate) struct Connection {
     pub(crate) requests: mpsc::UnboundedSender<oneshot::Sender<Reply>>,
     /// The replica has every acknowledged write, or had when it connected.
     pub(crate) is_trusted: bool,
+    pub(crate) protocol: Protocol,
 }
 
 impl Connection {

@@ -10,14 +10,16 @@ use std::sync::{Arc, Weak};
 use mirror_core::Position;
 
 use super::blocks::{
-    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, covering,
-    partly_covered, split,
+    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, blocks_of,
+    covering, partly_covered, split,
 };
+use super::checkpoint::{Checkpoints, damaged_block};
 use super::conflicts;
 use super::disk::{Directory, File};
-use super::image::Zeros;
+use super::image::{Kind, Zeros};
 use super::layers::Layers;
-use super::snapshot::{Snapshot, damaged_block};
+use super::snapshot::Snapshot;
+use crate::NewCheckpoint;
 
 /// What can be known of a copy without waiting for its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +27,7 @@ pub(crate) struct Summary {
     pub(crate) size: u64,
     pub(crate) position: Position,
     pub(crate) is_incomplete: bool,
+    pub(crate) is_sparse: bool,
     pub(crate) damaged: u64,
     pub(crate) counts: Counts,
 }
@@ -54,36 +57,50 @@ pub(crate) struct LocalCopy {
 }
 
 impl LocalCopy {
-    fn new(directory: Directory, seed: u64, layers: Layers) -> Self {
+    fn new(directory: Directory, seed: u64, mut layers: Layers, checkpoints: &Checkpoints) -> Self {
+        layers.guard(checkpoints.clone());
         Self { directory, seed, layers, snapshot: Weak::new(), counts: Counts::default() }
     }
 
     pub(crate) async fn open(
-        directory: &Directory,
+        (directory, checkpoints): (&Directory, &Checkpoints),
         image: File,
         seed: u64,
         has_checksums: bool,
     ) -> io::Result<Self> {
         let layers = Layers::open(directory.clone(), image, seed, has_checksums).await?;
-        Ok(Self::new(directory.clone(), seed, layers))
+        checkpoints.load(directory, seed).await?;
+        Ok(Self::new(directory.clone(), seed, layers, checkpoints))
     }
 
     /// An incomplete copy of zeros.
-    pub(crate) async fn create(directory: &Directory, size: u64, seed: u64) -> io::Result<Self> {
-        match Layers::create(directory.clone(), size, seed).await {
-            Ok(layers) => Ok(Self::new(directory.clone(), seed, layers)),
+    pub(crate) async fn create(
+        (directory, checkpoints): (&Directory, &Checkpoints),
+        size: u64,
+        is_sparse: bool,
+        seed: u64,
+    ) -> io::Result<Self> {
+        checkpoints.delete(directory).await?;
+        match Layers::create(directory.clone(), size, is_sparse, seed).await {
+            Ok(layers) => Ok(Self::new(directory.clone(), seed, layers, checkpoints)),
             Err(error) => Layers::delete(directory).await.and(Err(error)),
         }
     }
 
-    pub(crate) async fn delete(directory: &Directory) -> io::Result<()> {
+    pub(crate) async fn delete(directory: &Directory, checkpoints: &Checkpoints) -> io::Result<()> {
+        checkpoints.delete(directory).await?;
         Layers::delete(directory).await
+    }
+
+    pub(super) fn layers(&self) -> &Layers {
+        &self.layers
     }
 
     pub(crate) fn summary(&self) -> Summary {
         let Layers { base, is_incomplete, .. } = &self.layers;
         let (size, position, damaged) = (base.size, base.position, base.table.damaged.count());
-        Summary { size, position, is_incomplete: *is_incomplete, damaged, counts: self.counts }
+        let (is_incomplete, is_sparse) = (*is_incomplete, base.kind == Kind::Sparse);
+        Summary { size, position, is_incomplete, is_sparse, damaged, counts: self.counts }
     }
 
     pub(crate) fn size(&self) -> u64 {
@@ -122,6 +139,32 @@ impl LocalCopy {
             blocks.extend(self.layers.read(part).await);
         }
         blocks
+    }
+
+    /// Fills the buffer with these blocks, unless one of them needs a closer look with [`Self::read`].
+    pub(crate) async fn read_intact(&self, numbers: Range<u64>, mut buffer: &mut [u8]) -> bool {
+        for part in self.parts(numbers) {
+            let length = (part.end - part.start) as usize * BLOCK_BYTES;
+            let Some(target) = buffer.split_off_mut(..length) else { return false };
+            if self.layers.has_overlay() || !self.layers.base.read_intact(part, target).await {
+                return false;
+            }
+        }
+        buffer.is_empty()
+    }
+
+    /// The first part of a range that is in one region, and that a discard may change.
+    pub(crate) async fn next_used(&self, numbers: Range<u64>) -> Option<Range<u64>> {
+        let end = numbers.end.min(self.size() / BLOCK);
+        let stored = self.layers.next_stored(numbers.start).await / REGION_BLOCKS;
+        let region =
+            (numbers.start / REGION_BLOCKS..end.div_ceil(REGION_BLOCKS)).find(|region| {
+                *region == stored
+                    || self.layers.has_overlay()
+                    || !self.layers.base.table.is_free(*region)
+            })?;
+        let all = blocks_of(region);
+        Some(all.start.max(numbers.start)..all.end.min(end)).filter(|part| !part.is_empty())
     }
 
     pub(crate) async fn block(&self, number: u64) -> io::Result<Block> {
@@ -172,12 +215,14 @@ impl LocalCopy {
         let mut freed = Vec::new();
         for part in self.parts(numbers) {
             let page = self.checksums(part.start / REGION_BLOCKS).await;
-            if Digest::of(&page) == Digest::ZERO {
+            // Zeros that were written take space too.
+            let stored = self.layers.next_stored(part.start).await;
+            if stored >= part.end && Digest::of(&page) == Digest::ZERO {
                 continue;
             }
             self.before_write(part.clone()).await;
             for number in part {
-                if page[(number % REGION_BLOCKS) as usize] != Checksum::ZERO {
+                if number >= stored || page[(number % REGION_BLOCKS) as usize] != Checksum::ZERO {
                     self.layers.put(number, Checksum::ZERO, &[]).await?;
                     freed.push(number);
                 }
@@ -186,14 +231,27 @@ impl LocalCopy {
         Ok(freed)
     }
 
+    /// Frees blocks of one region, whatever their checksums say.
+    pub(super) async fn clear(&mut self, numbers: Range<u64>) -> io::Result<()> {
+        self.before_write(numbers.clone()).await;
+        for number in numbers {
+            self.layers.put(number, Checksum::ZERO, &[]).await?;
+        }
+        Ok(())
+    }
+
     async fn before_write(&mut self, numbers: Range<u64>) {
         self.counts.writes += 1;
-        if let Some(snapshot) = self.snapshot.upgrade().filter(|own| own.needs(numbers.clone())) {
-            snapshot.preserve(&self.read(numbers).await).await;
+        for checkpoint in self.layers.base.guarded.all() {
+            checkpoint.preserve(&self.layers, numbers.clone()).await;
+        }
+        if let Some(snapshot) = self.snapshot.upgrade() {
+            snapshot.note_write();
+            snapshot.checkpoint.preserve(&self.layers, numbers).await;
         }
     }
 
-    /// Sets a block without preserving it for a snapshot, as a repair must.
+    /// Sets a block without preserving it for a checkpoint, as a repair must.
     pub(crate) async fn put(&mut self, number: u64, content: &[u8]) -> io::Result<()> {
         let checksum = Checksum::of(self.seed, content);
         if self.layers.base.table.damaged.contains(number) {
@@ -261,15 +319,58 @@ impl LocalCopy {
     }
 
     /// Ends any earlier snapshot.
-    pub(crate) async fn attach_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
-        if let Some(old) = std::mem::replace(&mut self.snapshot, Arc::downgrade(snapshot)).upgrade()
-        {
-            old.fail("a newer snapshot has replaced it").await;
+    pub(crate) async fn take_snapshot(&mut self) -> io::Result<Arc<Snapshot>> {
+        let new = Arc::new(Snapshot::new(&self.directory, (&self.layers, self.seed)).await?);
+        if let Some(old) = std::mem::replace(&mut self.snapshot, Arc::downgrade(&new)).upgrade() {
+            old.checkpoint.fail("a newer snapshot has replaced it").await;
         }
+        Ok(new)
+    }
+
+    /// Call it after [`Self::checkpoint`]. A failure leaves the copy usable.
+    pub(crate) async fn add_checkpoint(&self, new: NewCheckpoint) -> io::Result<()> {
+        self.layers.base.guarded.add(&self.directory, (&self.layers, self.seed), new).await
+    }
+
+    pub(crate) async fn make_sparse(&mut self) -> io::Result<()> {
+        self.layers.make_sparse().await
+    }
+
+    /// Must precede [`Self::take_changes`].
+    pub(crate) async fn check_space_for(&self, snapshot: &Snapshot) -> io::Result<()> {
+        self.layers.check_staging_space(snapshot.changed_bytes()?).await
+    }
+
+    /// Gives the copy the blocks that were written to a snapshot. Call it in a transaction.
+    pub(crate) async fn take_changes(&mut self, snapshot: &Snapshot) -> io::Result<()> {
+        self.snapshot = Weak::new();
+        let mut next = 0;
+        while let Some((number, content)) = snapshot.next_changed(next).await? {
+            self.write(number * BLOCK, &content).await?;
+            next = number + 1;
+        }
+        Ok(())
+    }
+
+    /// A crash leaves all or none of the writes until [`Self::end_transaction`].
+    pub(crate) async fn begin_transaction(&mut self) -> io::Result<()> {
+        self.layers.begin_transaction().await
+    }
+
+    /// Applies the staged writes, or drops them. It is also safe after one of them has failed.
+    pub(crate) async fn end_transaction(&mut self, applies: bool) -> io::Result<()> {
+        if !applies {
+            self.begin_resync(false).await?;
+        }
+        while !self.commit().await? {}
+        Ok(())
     }
 
     /// Must precede [`Self::grow`].
     pub(crate) async fn reserve(&self, size: u64) -> io::Result<()> {
+        if self.summary().is_sparse {
+            return Ok(());
+        }
         self.directory.check_space(size.saturating_sub(self.size())).await?;
         self.layers.base.reserve(size).await
     }
@@ -278,8 +379,9 @@ impl LocalCopy {
         self.layers.grow(size).await
     }
 
-    pub(crate) async fn flush(&mut self, position: Position) -> io::Result<()> {
-        self.layers.flush(position).await
+    /// The caller must sync the returned file before anything else changes the copy.
+    pub(crate) async fn begin_flush(&mut self, position: Position) -> io::Result<Option<File>> {
+        self.layers.begin_flush(position).await
     }
 
     pub(crate) async fn checkpoint(&mut self) -> io::Result<()> {

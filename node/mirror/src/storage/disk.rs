@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use mirror_core::Millis;
 
+use super::spare::Spare;
 use crate::host::{self, Host, Metadata};
 use crate::locked;
 
@@ -17,11 +18,12 @@ const HUNG_UNOBSERVED_AFTER: Millis = 30_000;
 /// An operation has waited this long, although the device serves others.
 const STARVED_AFTER: Millis = 120_000;
 /// Copies leave this much of their disk to the agent.
-const RESERVE_BYTES: u64 = 64 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Disk {
     pub(crate) host: Arc<dyn Host>,
     activity: Mutex<Activity>,
+    spare: Spare,
 }
 
 #[derive(Default)]
@@ -36,7 +38,7 @@ struct Activity {
 
 impl Disk {
     pub(crate) fn new(host: Arc<dyn Host>) -> Arc<Self> {
-        Arc::new(Self { host, activity: Mutex::default() })
+        Arc::new(Self { host, activity: Mutex::default(), spare: Spare::default() })
     }
 
     async fn run<T>(&self, operation: impl FnOnce() -> T) -> T {
@@ -50,6 +52,11 @@ impl Disk {
         let result = operation();
         locked(&self.activity).running.remove(&number);
         result
+    }
+
+    /// See [`Spare::balance`].
+    pub(crate) async fn balance(&self, root: &Path, owed: Option<u64>) -> io::Result<i64> {
+        self.run(|| self.spare.balance(&*self.host, root, owed)).await
     }
 
     /// Call it several times a second.
@@ -124,7 +131,7 @@ impl Directory {
     }
 
     pub(super) async fn all_free_bytes(&self) -> io::Result<u64> {
-        self.disk.run(|| self.host().free_bytes()).await
+        self.disk.run(|| self.host().space().map(|space| space.free)).await
     }
 
     /// Without the agent's reserve.
@@ -165,7 +172,27 @@ impl File {
     }
 
     pub(crate) async fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.run(|file| file.write(offset, bytes)).await
+        self.change(|file| file.write(offset, bytes)).await
+    }
+
+    /// Repeats a write that finds the disk full, for as long as the spare file has space for it.
+    pub(crate) async fn change(
+        &self,
+        write: impl Fn(&dyn host::File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let makes_space = |error: &io::Error| {
+            error.kind() == io::ErrorKind::StorageFull
+                && self.disk.spare.release(self.disk.host.now())
+        };
+        self.run(|file| {
+            loop {
+                match write(file) {
+                    Err(error) if makes_space(&error) => {}
+                    result => return result,
+                }
+            }
+        })
+        .await
     }
 
     pub(crate) async fn sync(&self) -> io::Result<()> {

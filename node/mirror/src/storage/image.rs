@@ -4,7 +4,7 @@
 //! put ─▶ cache ─flush or full─▶ intent log, then file ─checkpoint─▶ table
 //! ```
 //!
-//! Like a disk's, the cache is lost in a crash. After an error the image must be opened again.
+//! After an error the image must be opened again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,19 +13,26 @@ use std::ops::Range;
 use mirror_core::Position;
 
 use super::blocks::{
-    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, bytes_of, runs,
+    BLOCK, BLOCK_BYTES, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, ZEROS, blocks_of,
+    bytes_of, runs,
 };
+use super::buffer::Buffer;
+use super::cache::Cache;
+use super::checkpoint::Checkpoints;
 use super::disk::File;
 use super::intent::{BATCH_MAX, IntentLog, Record, Replay, ZONE_BLOCKS};
 use super::table::Table;
 
 /// 32 MiB. It bounds the time of the next flush, and what a recovery reads beside the active zones.
 const UNSYNCED_BLOCKS_MAX: usize = 8192;
-const WRITE_BLOCKS_MAX: u64 = 128;
+/// Smaller writes go through the page cache, which sends many to the disk at once.
+const DIRECT_BYTES_MIN: usize = 128 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    Whole,
+    /// Its free blocks keep their space on the disk.
+    Reserved,
+    Sparse,
     /// A sparse file with changes to another image. An unknown checksum means no change.
     Overlay,
 }
@@ -43,29 +50,37 @@ pub(super) struct Files {
     pub(super) intent: File,
 }
 
-struct Cached {
-    checksum: Checksum,
-    /// Empty for a discard. `None` if only the checksum changes.
-    bytes: Option<Vec<u8>>,
-}
-
 pub(super) struct Image {
     pub(super) file: File,
     pub(super) table: Table,
     pub(super) size: u64,
     pub(super) position: Position,
     pub(super) last_written: u64,
-    kind: Kind,
+    pub(super) kind: Kind,
+    /// They are synced before the file changes.
+    pub(super) guarded: Checkpoints,
     seed: u64,
     log: IntentLog,
-    cache: BTreeMap<u64, Cached>,
+    cache: Cache,
     unsynced: usize,
 }
 
 impl Image {
     fn new(file: File, (table, log): (Table, IntentLog), size: u64, kind: Kind, seed: u64) -> Self {
-        let (position, last_written, cache, unsynced) = Default::default();
-        Self { file, table, size, position, last_written, kind, seed, log, cache, unsynced }
+        let (position, last_written, guarded, cache, unsynced) = Default::default();
+        Self {
+            file,
+            table,
+            size,
+            position,
+            last_written,
+            kind,
+            guarded,
+            seed,
+            log,
+            cache,
+            unsynced,
+        }
     }
 
     /// Takes the blocks as they are. The other two files must be empty.
@@ -73,8 +88,10 @@ impl Image {
         let (found, mut table) = (files.blocks.metadata().await?, Table::empty(files.checksums));
         let regions = found.length / REGION_BYTES;
         let mut digests = vec![Digest::UNKNOWN; regions as usize];
-        if kind == Kind::Whole {
+        if kind == Kind::Reserved {
             table.reserve(regions).await?;
+        }
+        if kind != Kind::Overlay {
             let mut region = 0;
             while region < regions {
                 let data = files.blocks.run(|file| file.next_data(region * REGION_BYTES)).await;
@@ -83,7 +100,7 @@ impl Image {
                 region = next + 1;
             }
         }
-        table.extend(0, digests).await?;
+        table.extend(digests).await?;
         let log = IntentLog::create(files.intent, found.fingerprint, found.length).await?;
         Ok(Self::new(files.blocks, (table, log), regions * REGION_BYTES, kind, seed))
     }
@@ -114,7 +131,7 @@ impl Image {
             numbers.extend(zone * ZONE_BLOCKS..(zone + 1) * ZONE_BLOCKS);
         }
         let position = |records: &[Record]| records.last().map(|record| record.position.count);
-        let may_be_acknowledged = self.kind == Kind::Whole
+        let may_be_acknowledged = self.kind != Kind::Overlay
             && !replay.has_gaps
             && position(&replay.in_flight) != position(&replay.durable);
         let (mut fixes, mut is_flushed) = (Vec::new(), !replay.has_gaps);
@@ -181,7 +198,7 @@ impl Image {
         for number in numbers.clone() {
             let recorded = page[(number % REGION_BLOCKS) as usize];
             let mut block = Block { number, recorded, found: None, bytes: Vec::new() };
-            match self.cache.get(&number).and_then(|cached| cached.bytes.as_ref()) {
+            match self.cache.get(number) {
                 Some(bytes) => self.fill(&mut block, bytes),
                 None if recorded == Checksum::ZERO && zeros == Zeros::Assume => {
                     self.fill(&mut block, &[]);
@@ -211,6 +228,29 @@ impl Image {
         blocks
     }
 
+    /// Reads blocks of one region without the page cache. Returns whether all match their checksums.
+    pub(super) async fn read_intact(&self, numbers: Range<u64>, buffer: &mut [u8]) -> bool {
+        let page = self.table.page(numbers.start / REGION_BLOCKS).await;
+        let recorded = |number: u64| page[(number % REGION_BLOCKS) as usize];
+        let is_stored =
+            |number: &u64| recorded(*number) != Checksum::ZERO && self.cache.get(*number).is_none();
+        for run in runs(numbers.clone().filter(is_stored), REGION_BLOCKS) {
+            let at = bytes_of(&(run.start - numbers.start..run.end - numbers.start));
+            let target = &mut buffer[at.start as usize..at.end as usize];
+            if self.file.run(|file| file.read_direct(run.start * BLOCK, target)).await.is_err() {
+                return false;
+            }
+        }
+        numbers.zip(buffer.chunks_mut(BLOCK_BYTES)).all(|(number, content)| {
+            match self.cache.get(number) {
+                Some(cached @ [_, ..]) => content.copy_from_slice(cached),
+                None if recorded(number) != Checksum::ZERO => {}
+                _ => content.fill(0),
+            }
+            Checksum::of(self.seed, content) == recorded(number)
+        })
+    }
+
     fn fill(&self, block: &mut Block, bytes: &[u8]) {
         let found = if bytes.is_empty() { Checksum::ZERO } else { Checksum::of(self.seed, bytes) };
         block.found = Some(found);
@@ -227,55 +267,114 @@ impl Image {
         bytes: Option<&[u8]>,
     ) -> io::Result<()> {
         self.table.set(number, checksum);
-        let cached = self.cache.entry(number).or_insert(Cached { checksum, bytes: None });
-        cached.checksum = checksum;
-        if let Some(bytes) = bytes {
-            (cached.bytes, self.last_written) = (Some(bytes.to_vec()), number);
+        self.cache.put(number, checksum, bytes);
+        if bytes.is_some() {
+            self.last_written = number;
         }
         if self.cache.len() < BATCH_MAX {
             return Ok(());
         }
         self.write_back(None).await?;
+        if self.unsynced >= UNSYNCED_BLOCKS_MAX {
+            self.sync().await?;
+        }
         if self.log.needs_checkpoint() { self.checkpoint().await } else { Ok(()) }
     }
 
     pub(super) async fn flush(&mut self, position: Position) -> io::Result<()> {
-        if !self.cache.is_empty() || self.unsynced > 0 || position != self.position {
-            self.write_back(Some(position)).await?;
-            self.position = position;
+        let Some(file) = self.begin_flush(position).await? else { return Ok(()) };
+        file.sync().await
+    }
+
+    /// The caller must sync the returned file before anything else changes the image. Reads can go on.
+    pub(super) async fn begin_flush(&mut self, position: Position) -> io::Result<Option<File>> {
+        if self.cache.is_empty() && self.unsynced == 0 && position == self.position {
+            return Ok(None);
         }
-        if self.log.needs_checkpoint() { self.checkpoint().await } else { Ok(()) }
+        self.write_back(Some(position)).await?;
+        // The disk gets the data and the log together.
+        self.file.run(|file| file.start_write_back()).await;
+        self.log.write_back().await?;
+        self.position = position;
+        if self.log.needs_checkpoint() {
+            self.sync().await?;
+            return self.checkpoint().await.map(|()| None);
+        }
+        self.log.note_sync();
+        self.unsynced = 0;
+        Ok(Some(self.file.clone()))
     }
 
     async fn write_back(&mut self, flush: Option<Position>) -> io::Result<()> {
-        let cache = std::mem::take(&mut self.cache);
-        let entries = cache.iter().map(|(number, cached)| (*number, cached.checksum)).collect();
+        self.guarded.sync().await;
+        let (cache, mut activated) = (std::mem::take(&mut self.cache), BTreeSet::new());
         // Only repeated crashes during a recovery fill the log, and a checkpoint follows.
         if !self.log.is_full() {
-            self.log.append(Record::new(self.last_written, self.position, entries), flush).await?;
+            let batch = Record::new(self.last_written, self.position, cache.checksums());
+            activated = self.log.append(batch, flush).await?;
         }
-        let having = |length: usize| {
-            let has = |cached: &Cached| cached.bytes.as_ref().map(Vec::len) == Some(length);
-            Vec::from_iter(
-                cache.iter().filter(|(_, cached)| has(cached)).map(|(number, _)| *number),
-            )
-        };
-        for run in runs(having(0), u64::MAX) {
-            self.file.run(|file| file.zero(bytes_of(&run))).await?;
+        for run in cache.discards() {
+            self.clear(run).await?;
         }
-        for run in runs(having(BLOCK_BYTES), WRITE_BLOCKS_MAX) {
+        for (run, bytes) in cache.writes() {
             let offset = run.start * BLOCK;
-            let bytes =
-                Vec::from_iter(cache.range(run).filter_map(|(_, cached)| cached.bytes.as_deref()))
-                    .concat();
-            self.file.write(offset, &bytes).await?;
+            match bytes.len() >= DIRECT_BYTES_MIN {
+                true => self.file.change(|file| file.write_direct(offset, bytes)).await?,
+                false => self.file.write(offset, bytes).await?,
+            }
+            let zone = (run.end - 1) / ZONE_BLOCKS;
+            if activated.contains(&zone) && run.start <= zone * ZONE_BLOCKS {
+                self.prepare_appends(run.end).await;
+            }
         }
         self.unsynced += cache.len();
-        if flush.is_some() || self.unsynced >= UNSYNCED_BLOCKS_MAX {
-            self.sync().await
-        } else {
-            Ok(())
+        Ok(())
+    }
+
+    /// The rest of a zone from this block on, if that is all free.
+    async fn free_tail(&self, start: u64) -> Option<Range<u64>> {
+        let tail =
+            Some(start..start.next_multiple_of(ZONE_BLOCKS)).filter(|own| !own.is_empty())?;
+        let page = self.table.page(start / REGION_BLOCKS).await;
+        let is_free = |number: u64| page[(number % REGION_BLOCKS) as usize] == Checksum::ZERO;
+        tail.clone().all(is_free).then_some(tail)
+    }
+
+    /// A commit has entered an empty zone at its start, as a log does. Zeros allocate the rest now.
+    /// Otherwise each later commit would also wait for the journal of the host's file system.
+    async fn prepare_appends(&self, start: u64) {
+        let Some(tail) = self.free_tail(start).await else { return };
+        let (bytes, mut buffer) = (bytes_of(&tail), Buffer::new());
+        let zeros = &mut buffer[..(bytes.end - bytes.start) as usize];
+        zeros.fill(0);
+        let _only_faster = self.file.run(|file| file.write_direct(bytes.start, zeros)).await;
+    }
+
+    async fn clear(&self, run: Range<u64>) -> io::Result<()> {
+        if self.kind == Kind::Reserved {
+            return self.file.change(|file| file.zero(bytes_of(&run))).await;
         }
+        let end = self.free_tail(run.end).await.map_or(run.end, |tail| tail.end);
+        self.file.change(|file| file.punch(bytes_of(&(run.start..end)))).await
+    }
+
+    /// The first block from this one on that has content in the cache or the file, be it zeros.
+    pub(super) async fn next_stored(&self, number: u64) -> u64 {
+        let data = self.file.run(|file| file.next_data(number.saturating_mul(BLOCK))).await;
+        self.cache.next_written(number).unwrap_or(u64::MAX).min(data / BLOCK)
+    }
+
+    /// Returns the space of all free blocks to the disk.
+    pub(super) async fn punch_free_blocks(&mut self) -> io::Result<()> {
+        self.checkpoint().await?;
+        for region in 0..self.size / REGION_BYTES {
+            let page = blocks_of(region).zip(self.table.page(region).await);
+            let free = page.filter(|(_, own)| *own == Checksum::ZERO).map(|(number, _)| number);
+            for run in runs(free, u64::MAX) {
+                self.file.change(|file| file.punch(bytes_of(&run))).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn sync(&mut self) -> io::Result<()> {
@@ -312,9 +411,9 @@ impl Image {
     }
 
     pub(super) async fn grow(&mut self, size: u64) -> io::Result<()> {
-        let digest = if self.kind == Kind::Whole { Digest::ZERO } else { Digest::UNKNOWN };
+        let digest = if self.kind == Kind::Overlay { Digest::UNKNOWN } else { Digest::ZERO };
         let added = vec![digest; (size.saturating_sub(self.size) / REGION_BYTES) as usize];
-        self.table.extend(self.size / REGION_BYTES, added).await?;
+        self.table.extend(added).await?;
         self.file.run(|file| file.set_length(size)).await?;
         self.size = size;
         self.file.sync().await

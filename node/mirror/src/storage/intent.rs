@@ -164,13 +164,13 @@ impl IntentLog {
     }
 
     /// The data may be written once this returns. With `flush`, the position that follows the
-    /// entries, the image must be synced next.
+    /// entries, [`Self::write_back`] and a sync of the image must follow. Returns the new active zones.
     pub(super) async fn append(
         &mut self,
         batch: Record,
         flush: Option<Position>,
-    ) -> io::Result<()> {
-        let new = &zones(&batch.entries) - &self.active;
+    ) -> io::Result<BTreeSet<u64>> {
+        let mut new = &zones(&batch.entries) - &self.active;
         let activates = flush.is_some() && new.len() <= NEW_ZONES_MAX;
         let (first, count) = (self.next, batch.entries.len().div_ceil(ENTRIES_MAX).max(1));
         for index in 0..count {
@@ -182,8 +182,14 @@ impl IntentLog {
         if flush.is_none() || !new.is_empty() {
             self.file.sync().await?;
         }
-        self.active.extend(new.into_iter().filter(|_| activates));
-        Ok(())
+        new.retain(|_| activates);
+        self.active.extend(&new);
+        Ok(new)
+    }
+
+    /// The next sync of the image then covers the log too.
+    pub(super) async fn write_back(&self) -> io::Result<()> {
+        self.file.run(|file| file.write_back()).await
     }
 
     /// The image has been synced.
@@ -202,7 +208,7 @@ impl IntentLog {
 
     /// Damage would otherwise stay hidden until the next start, and then cost all checksums.
     pub(super) async fn rewrite(&self) -> io::Result<()> {
-        self.file.run(|file| file.write_through(0, &self.bytes)).await?;
+        self.file.write(0, &self.bytes).await?;
         self.file.sync().await
     }
 
@@ -217,7 +223,7 @@ impl IntentLog {
         let start = (sector * SECTOR_BYTES) as u64 / BLOCK * BLOCK;
         let pages =
             &self.bytes[start as usize..(self.next * SECTOR_BYTES).next_multiple_of(BLOCK_BYTES)];
-        self.file.run(|file| file.write_through(start, pages)).await
+        self.file.write(start, pages).await
     }
 }
 

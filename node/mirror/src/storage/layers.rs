@@ -7,12 +7,14 @@
 use std::io;
 use std::ops::Range;
 
+use gossip_core::resources::show_bytes;
 use mirror_core::Position;
 
 use super::blocks::{BLOCK, Block, Checksum, Digest, REGION_BLOCKS, REGION_BYTES, blocks_of};
+use super::checkpoint::Checkpoints;
 use super::disk::{Directory, File};
 use super::image::{Files, Image, Kind, Zeros};
-use super::{IMAGE, migration, superblock};
+use super::{IMAGE, SPARSE, migration, superblock};
 
 const INCOMPLETE: &str = "incomplete";
 /// The overlay is complete, and its merge has begun.
@@ -29,6 +31,8 @@ const FREE_BYTES_MIN: u64 = 12 << 20;
 enum Mode {
     InPlace,
     Staging,
+    /// Like `Staging`, but a full disk fails the change.
+    Transaction,
     /// With the number of regions that are merged. Writes to those go to both layers.
     Merging(u64),
 }
@@ -49,21 +53,38 @@ async fn open_files(directory: &Directory, names: [&str; 3], blocks: File) -> io
     Ok(Files { blocks, checksums, intent })
 }
 
+/// A file of zeros.
+pub(crate) async fn create_image(
+    directory: &Directory,
+    size: u64,
+    is_sparse: bool,
+) -> io::Result<File> {
+    match is_sparse {
+        true => directory.mark(SPARSE).await?,
+        false => directory.check_space(size).await?,
+    }
+    let blocks = directory.open(IMAGE).await?;
+    if !is_sparse {
+        return blocks.allocate(size).await.map(|()| blocks);
+    }
+    blocks.run(|file| file.set_length(size)).await?;
+    blocks.sync().await.map(|()| blocks)
+}
+
 /// Starts over with unknown checksums.
-async fn adopt(directory: &Directory, blocks: &File, seed: u64) -> io::Result<Image> {
+async fn adopt(directory: &Directory, blocks: &File, kind: Kind, seed: u64) -> io::Result<Image> {
     directory.remove(&BASE[..2]).await?;
     let on_disk = async {
         let files = open_files(directory, BASE, blocks.clone()).await?;
         directory.sync().await?;
-        Image::create(files, Kind::Whole, seed).await
+        Image::create(files, kind, seed).await
     };
     match on_disk.await {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
             tracing::warn!("the disk is full, so a copy's checksums are kept in memory");
             directory.remove(&BASE[..2]).await?;
             let (checksums, intent) = (directory.open_in_memory()?, directory.open_in_memory()?);
-            Image::create(Files { blocks: blocks.clone(), checksums, intent }, Kind::Whole, seed)
-                .await
+            Image::create(Files { blocks: blocks.clone(), checksums, intent }, kind, seed).await
         }
         result => result,
     }
@@ -87,18 +108,18 @@ impl Layers {
         seed: u64,
         has_checksums: bool,
     ) -> io::Result<Self> {
+        let kind = if directory.exists(SPARSE).await? { Kind::Sparse } else { Kind::Reserved };
         let mut base = None;
         if !has_checksums {
             directory.remove(&[&[MERGING][..], &OVERLAY].concat()).await?;
             migration::migrate(&directory, &blocks).await?;
         } else if directory.exists(BASE[0]).await? {
-            base =
-                Image::open(open_files(&directory, BASE, blocks.clone()).await?, Kind::Whole, seed)
-                    .await?;
+            base = Image::open(open_files(&directory, BASE, blocks.clone()).await?, kind, seed)
+                .await?;
         }
         let base = match base {
             Some(base) if !is_modified(&base).await => base,
-            _ => adopt(&directory, &blocks, seed).await?,
+            _ => adopt(&directory, &blocks, kind, seed).await?,
         };
         let is_incomplete = directory.exists(INCOMPLETE).await?;
         let mode = if directory.exists(MERGING).await? { Mode::Merging(0) } else { Mode::InPlace };
@@ -121,17 +142,47 @@ impl Layers {
     }
 
     /// An incomplete image of zeros.
-    pub(super) async fn create(directory: Directory, size: u64, seed: u64) -> io::Result<Self> {
-        directory.check_space(size).await?;
+    pub(super) async fn create(
+        directory: Directory,
+        size: u64,
+        is_sparse: bool,
+        seed: u64,
+    ) -> io::Result<Self> {
         Self::delete(&directory).await?;
         directory.mark(INCOMPLETE).await?;
-        let blocks = directory.open(IMAGE).await?;
-        blocks.allocate(size).await?;
+        let blocks = create_image(&directory, size, is_sparse).await?;
         Self::open(directory, blocks, seed, true).await
     }
 
     pub(super) async fn delete(directory: &Directory) -> io::Result<()> {
-        directory.remove(&[&[MERGING][..], &OVERLAY, &BASE, &migration::FILES].concat()).await
+        let names = [&[MERGING][..], &OVERLAY, &BASE, &[SPARSE], &migration::FILES];
+        directory.remove(&names.concat()).await
+    }
+
+    /// A crash in the middle leaves it reserved, and it is then repeated.
+    pub(super) async fn make_sparse(&mut self) -> io::Result<()> {
+        self.base.punch_free_blocks().await?;
+        self.directory.mark(SPARSE).await?;
+        self.base.kind = Kind::Sparse;
+        Ok(())
+    }
+
+    /// Must precede the first write.
+    pub(super) fn guard(&mut self, checkpoints: Checkpoints) {
+        self.overlay.iter_mut().for_each(|overlay| overlay.guarded = checkpoints.clone());
+        self.base.guarded = checkpoints;
+    }
+
+    pub(super) fn has_overlay(&self) -> bool {
+        self.overlay.is_some()
+    }
+
+    /// The first block from this one on that takes space in a sparse image, or is about to.
+    pub(super) async fn next_stored(&self, number: u64) -> u64 {
+        match self.base.kind {
+            Kind::Sparse if self.mode == Mode::InPlace => self.base.next_stored(number).await,
+            _ => u64::MAX,
+        }
     }
 
     /// The overlay, if it has changes in the region.
@@ -207,7 +258,9 @@ impl Layers {
     async fn make_space(&mut self) -> io::Result<()> {
         let taken = (self.staged_blocks * BLOCK).min(self.base.size).min(HEADROOM_BYTES);
         if self.directory.all_free_bytes().await? <= taken + FREE_BYTES_MIN {
-            if self.mode == Mode::Staging {
+            if self.mode == Mode::Transaction {
+                return Err(io::ErrorKind::StorageFull.into());
+            } else if self.mode == Mode::Staging {
                 self.mark_incomplete().await?;
                 self.mode = Mode::Merging(0);
             }
@@ -219,6 +272,7 @@ impl Layers {
             let files = open_files(&self.directory, OVERLAY, blocks).await?;
             self.directory.sync().await?;
             self.overlay = Some(Image::create(files, Kind::Overlay, self.seed).await?);
+            self.guard(self.base.guarded.clone());
         }
         Ok(())
     }
@@ -252,9 +306,27 @@ impl Layers {
         Ok(())
     }
 
+    /// It may use the agent's reserve, so that a volume that has filled its disk can be checked.
+    pub(super) async fn check_staging_space(&self, bytes: u64) -> io::Result<()> {
+        let (digests, log) = (8 * (self.base.size / REGION_BYTES), 1 << 20);
+        let needed = 3 * bytes + digests + log + FREE_BYTES_MIN;
+        if self.directory.all_free_bytes().await? > needed {
+            return Ok(());
+        }
+        let cause = format!("the change needs {} of free disk space", show_bytes(needed));
+        Err(io::Error::new(io::ErrorKind::StorageFull, cause))
+    }
+
+    /// A crash leaves all or none of the writes until [`Self::commit`].
+    pub(super) async fn begin_transaction(&mut self) -> io::Result<()> {
+        self.begin_resync(false).await?;
+        self.mode = Mode::Transaction;
+        Ok(())
+    }
+
     /// Ends a resync. Call it until it returns true: writes can go on between the calls.
     pub(super) async fn commit(&mut self) -> io::Result<bool> {
-        if self.mode == Mode::Staging {
+        if matches!(self.mode, Mode::Staging | Mode::Transaction) {
             if let Some(overlay) = &mut self.overlay {
                 overlay.flush(Position::default()).await?;
                 // The overlay leaves out the blocks that were equal in the image's cache.
@@ -307,12 +379,12 @@ impl Layers {
         self.remove_overlay().await
     }
 
-    /// Does nothing while the copy is in no consistent state anyway.
-    pub(super) async fn flush(&mut self, position: Position) -> io::Result<()> {
+    /// See [`Image::begin_flush`]. It does nothing while the copy is in no consistent state anyway.
+    pub(super) async fn begin_flush(&mut self, position: Position) -> io::Result<Option<File>> {
         match (self.mode, &mut self.overlay) {
-            (Mode::InPlace, _) if !self.is_incomplete => self.base.flush(position).await,
-            (Mode::Merging(_), Some(overlay)) => overlay.flush(position).await,
-            _ => Ok(()),
+            (Mode::InPlace, _) if !self.is_incomplete => self.base.begin_flush(position).await,
+            (Mode::Merging(_), Some(overlay)) => overlay.begin_flush(position).await,
+            _ => Ok(None),
         }
     }
 

@@ -9,6 +9,12 @@ pub(crate) fn file_system_bytes(block: &[u8]) -> Option<u64> {
     Some(u64::from(u32::from_le_bytes(*fields[4..].first_chunk()?)) * super::blocks::BLOCK)
 }
 
+/// Whether the kernel has recorded an error, so that the file system needs a full check.
+pub(crate) fn has_errors(block: &[u8]) -> bool {
+    let (state, count) = (block[START + 0x3a], &block[START + 0x194..][..4]);
+    state & 2 != 0 || count != [0; 4]
+}
+
 /// Whether the block has nothing but a superblock that matches its own checksum.
 pub(crate) fn is_valid(block: &[u8]) -> bool {
     const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
@@ -28,7 +34,7 @@ mod tests {
     {
         let (mut image, mut block) = (tempfile::NamedTempFile::new()?, [0; 4096]);
         image.as_file().set_len(64 << 20)?;
-        crate::mounts::format(image.path())?;
+        crate::mounts::format(image.path(), false)?;
         image.read_exact(&mut block)?;
         assert_eq!((is_valid(&block), file_system_bytes(&block)), (true, Some(64 << 20)));
         for index in 0..block.len() {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::blocks::{
@@ -21,12 +22,45 @@ const MASK: u64 = 0x5354_4152_4c49_4e47;
 
 pub(super) struct Table {
     file: File,
-    digests: Vec<Digest>,
+    digests: Digests,
     changes: BTreeMap<u64, Checksum>,
     /// The blocks that are damaged or suspect, and those that are damaged.
     pub(super) flagged: BitSet,
     pub(super) damaged: BitSet,
     has_lost_page: AtomicBool,
+}
+
+/// One for each region. Equal rows share their memory, so the free space of a large image costs little.
+#[derive(Default)]
+struct Digests {
+    rows: Vec<Arc<[Digest; DIGESTS_PER_BLOCK as usize]>>,
+    count: u64,
+}
+
+impl Digests {
+    fn get(&self, region: u64) -> Digest {
+        self.rows[(region / DIGESTS_PER_BLOCK) as usize][(region % DIGESTS_PER_BLOCK) as usize]
+    }
+
+    fn set(&mut self, region: u64, digest: Digest) {
+        let row = Arc::make_mut(&mut self.rows[(region / DIGESTS_PER_BLOCK) as usize]);
+        row[(region % DIGESTS_PER_BLOCK) as usize] = digest;
+    }
+
+    fn push(&mut self, digest: Digest) {
+        if self.count.is_multiple_of(DIGESTS_PER_BLOCK) {
+            self.rows.push(Arc::new([digest; _]));
+        } else if self.get(self.count) != digest {
+            self.set(self.count, digest);
+        }
+        self.count += 1;
+        if self.count.is_multiple_of(DIGESTS_PER_BLOCK)
+            && let [.., previous, last] = &mut self.rows[..]
+            && previous == last
+        {
+            *last = Arc::clone(previous);
+        }
+    }
 }
 
 fn page_bytes(region: u64) -> Range<u64> {
@@ -48,11 +82,12 @@ impl Table {
         let mut table = Self { changes, ..Self::empty(file) };
         for part in split(0..regions, DIGESTS_PER_BLOCK) {
             let bytes = table.file.read(8 * part.start..8 * part.end).await.unwrap_or_default();
-            table.digests.extend(to_words(&bytes).into_iter().map(|word| Digest(word ^ MASK)));
-            table.digests.resize(part.end as usize, Digest(MASK));
+            let mut words = to_words(&bytes);
+            words.resize((part.end - part.start) as usize, 0);
+            words.into_iter().for_each(|word| table.digests.push(Digest(word ^ MASK)));
         }
         for region in 0..regions {
-            let digest = table.digests[region as usize];
+            let digest = table.digests.get(region);
             if table.is_changed(region) || !(digest.is_settled() || digest == Digest::UNKNOWN) {
                 table.validate(region).await;
             }
@@ -65,15 +100,16 @@ impl Table {
         self.file.run(|file| file.reserve(page_bytes(0).start..page_bytes(regions).start)).await
     }
 
-    /// Sets the regions from `first` on. Each is all zeros or all unknown.
-    pub(super) async fn extend(&mut self, first: u64, digests: Vec<Digest>) -> io::Result<()> {
-        self.digests.truncate(first as usize);
-        self.digests.extend(digests);
-        self.write_digests((first..self.digests.len() as u64).collect(), &BTreeMap::new()).await
+    /// Adds regions. Each is all zeros or all unknown.
+    pub(super) async fn extend(&mut self, digests: Vec<Digest>) -> io::Result<()> {
+        let first = self.digests.count;
+        digests.into_iter().for_each(|digest| self.digests.push(digest));
+        let parts = split(first..self.digests.count, DIGESTS_PER_BLOCK);
+        self.write_digests(parts.iter().map(|part| part.start).collect(), &BTreeMap::new()).await
     }
 
     pub(super) async fn rewrite_digests(&self) -> io::Result<()> {
-        let firsts = (0..self.digests.len() as u64).step_by(DIGESTS_PER_BLOCK as usize);
+        let firsts = (0..self.digests.count).step_by(DIGESTS_PER_BLOCK as usize);
         self.write_digests(firsts.collect(), &BTreeMap::new()).await
     }
 
@@ -87,7 +123,8 @@ impl Table {
         for region in regions {
             let block = region / DIGESTS_PER_BLOCK;
             let word = |region: u64| {
-                let digest = newer.get(&region).or(self.digests.get(region as usize));
+                let stored = (region < self.digests.count).then(|| self.digests.get(region));
+                let digest = newer.get(&region).copied().or(stored);
                 digest.map_or(0, |digest| digest.0 ^ MASK)
             };
             let all = block * DIGESTS_PER_BLOCK..(block + 1) * DIGESTS_PER_BLOCK;
@@ -104,6 +141,11 @@ impl Table {
         self.changes.range(blocks_of(region)).next().is_some()
     }
 
+    /// Whether the region is known to be free without a look at the disk.
+    pub(super) fn is_free(&self, region: u64) -> bool {
+        self.digests.get(region) == Digest::ZERO && !self.is_changed(region)
+    }
+
     fn with_changes(&self, region: u64, mut page: Vec<Checksum>) -> Vec<Checksum> {
         for (block, checksum) in self.changes.range(blocks_of(region)) {
             page[(block % REGION_BLOCKS) as usize] = *checksum;
@@ -113,7 +155,7 @@ impl Table {
 
     /// A page without the changes, unless it is lost.
     pub(super) async fn stored_page(&self, region: u64) -> Option<Vec<Checksum>> {
-        let digest = self.digests[region as usize];
+        let digest = self.digests.get(region);
         if [Digest::ZERO, Digest::UNKNOWN].contains(&digest) {
             return Some(uniform(Checksum(digest.0)));
         }
@@ -138,7 +180,7 @@ impl Table {
     pub(super) async fn digest(&self, region: u64) -> Digest {
         match self.is_changed(region) {
             true => Digest::of(&self.page(region).await),
-            false => self.digests[region as usize],
+            false => self.digests.get(region),
         }
     }
 
@@ -147,9 +189,9 @@ impl Table {
         self.file.run(|file| file.evict(page_bytes(region))).await;
         let stored = self.stored_page(region).await;
         match &stored {
-            None => self.digests[region as usize] = Digest::UNKNOWN,
+            None => self.digests.set(region, Digest::UNKNOWN),
             // The page must stay valid when more changes follow an interrupted checkpoint.
-            Some(page) => self.digests[region as usize] = Digest::of(page),
+            Some(page) => self.digests.set(region, Digest::of(page)),
         }
         for (block, checksum) in blocks_of(region).zip(self.page(region).await) {
             self.note_flags(block, checksum);
@@ -178,7 +220,7 @@ impl Table {
         for (region, digest) in newer {
             let page = to_bytes(self.page(region).await.into_iter().map(|checksum| checksum.0));
             self.file.write(page_bytes(region).start, &page).await?;
-            self.digests[region as usize] = digest;
+            self.digests.set(region, digest);
         }
         self.changes.clear();
         self.file.sync().await

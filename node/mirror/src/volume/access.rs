@@ -6,11 +6,12 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use mirror_core::{Millis, Position};
 use tokio::sync::{RwLockMappedWriteGuard, RwLockReadGuard, RwLockWriteGuard};
 
 use super::Volume;
-use crate::fenced;
 use crate::storage::copy::LocalCopy;
+use crate::{NewCheckpoint, fenced};
 
 pub(crate) struct CopyGuard<'a> {
     volume: &'a Volume,
@@ -65,6 +66,36 @@ impl Writer {
     pub(crate) async fn lock(&self) -> io::Result<CopyGuard<'_>> {
         let copy = self.volume.lock_copy().await?;
         self.check().map(|()| copy)
+    }
+
+    /// Reads go on during the sync. Returns how long the disk took.
+    pub(crate) async fn flush(&self, position: Position) -> io::Result<Millis> {
+        let (volume, mut slot) = (&self.volume, self.volume.copy.write().await);
+        let (copy, began) =
+            (self.check().and(slot.as_mut().ok_or_else(fenced))?, volume.host().now());
+        let unsynced = volume.check(copy.begin_flush(position).await)?;
+        let (summary, _no_writer) = (copy.summary(), slot.downgrade());
+        if let Some(file) = unsynced {
+            volume.check(file.sync().await)?;
+        }
+        volume.note_summary(Some(summary)).map(|()| volume.host().now() - began)
+    }
+
+    /// A lack of space does not close the volume.
+    pub(crate) async fn add_checkpoint(&self, new: NewCheckpoint) -> io::Result<()> {
+        let mut copy = self.lock().await?;
+        self.volume.check(copy.checkpoint().await)?;
+        copy.add_checkpoint(new).await
+    }
+
+    /// Makes the copy sparse, if it is not yet.
+    pub(crate) async fn set_needed(&self, needed: u64) -> io::Result<()> {
+        if !self.volume.summary().is_sparse {
+            self.volume.check(self.lock().await?.make_sparse().await)?;
+        }
+        self.volume
+            .state()
+            .map(|mut state| state.space.set_needed(self.volume.host().now(), needed))
     }
 
     /// A lack of space does not close the volume.

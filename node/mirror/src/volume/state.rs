@@ -6,8 +6,11 @@ use std::sync::{Arc, Weak};
 
 use gossip_core::id::NodeId;
 use gossip_core::mirror::Damage;
-use mirror_core::{Machine, Millis, Position, Presence};
+use mirror_core::{Machine, Millis, Position, Presence, TiebreakerUse};
 
+use super::asking::Asking;
+use super::pace::Pace;
+use super::space::Space;
 use super::voter::Voter;
 use crate::host::Socket;
 use crate::link::{Handle, Link};
@@ -22,6 +25,7 @@ pub(super) struct State {
     pub(super) voter: Voter,
     /// Set while this node has a copy.
     pub(super) summary: Option<Summary>,
+    pub(super) space: Space,
     pub(super) conflicts: u64,
     /// The scrubs that are running or requested.
     pub(super) scrubs: u8,
@@ -37,7 +41,10 @@ pub(super) struct State {
     pub(super) export: Option<u64>,
     /// The last flush that a saved record has released.
     pub(super) released: u64,
-    pub(super) wanted_size: u64,
+    /// The image's size, and for a sparse one the space that the data takes.
+    pub(super) wanted: (u64, Option<u64>),
+    pub(super) pace: Pace,
+    pub(super) asking: Asking,
     /// What an export's waiters last saw, with the end of the lease.
     signalled: (u64, Option<u64>, Option<Millis>),
 }
@@ -47,6 +54,7 @@ impl State {
         Self {
             voter,
             summary: None,
+            space: Space::default(),
             conflicts: 0,
             scrubs: 0,
             snapshot: Weak::new(),
@@ -57,7 +65,9 @@ impl State {
             links: BTreeMap::new(),
             export: None,
             released: 0,
-            wanted_size: 0,
+            wanted: (0, None),
+            pace: Pace::default(),
+            asking: Asking::default(),
             signalled: (0, None, None),
         }
     }
@@ -74,6 +84,7 @@ impl State {
     pub(super) fn fence(&mut self) {
         std::mem::take(&mut self.links).values().for_each(|link| link.disconnect());
         self.stream.take().iter().for_each(|(_, socket)| socket.close());
+        self.pace = Pace::default();
         (self.writer, self.source, self.export, self.released) = (self.writer + 1, None, None, 0);
     }
 
@@ -151,11 +162,13 @@ impl State {
         let primary = staying
             .map(|(node, _)| *node)
             .find(|node| record.in_sync.contains_key(node) && tenure.is_current(*node))?;
-        let voters = record.voters.keys().copied().filter(|_| record.voters.len() > 1).collect();
+        let voters = record.voters.keys().copied().filter(|_| record.voters.len() > 2).collect();
+        let tiebreaker = record.tiebreaker.map_or(TiebreakerUse::Unused, |_| TiebreakerUse::Wanted);
         Some(Goal {
             primary,
             holders: record.holders.clone(),
             voters,
+            tiebreaker,
             min_copies: record.min_copies,
         })
     }
@@ -188,6 +201,10 @@ impl State {
                 repaired_blocks: self.recent_repairs(unix_seconds),
                 conflicting_blocks: self.conflicts,
             },
+            slow: self.pace.slow(now),
+            limit: None,
+            checkpoints: Vec::new(),
+            tiebreaker_error: None,
             silence: silence.collect(),
             links: self.links.iter().map(link).collect(),
             error: self.voter.is_hung.then(|| "its disk does not respond".to_owned()),

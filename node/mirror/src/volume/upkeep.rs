@@ -75,6 +75,7 @@ impl Upkeep {
             self.seen.writes = counts.writes;
             volume.input(Input::Stamp)?;
         }
+        volume.checkpoints.prune(volume.host().unix_seconds()).await?;
         check_files(volume, state_file).await?;
         delete_surplus(volume).await?;
         if volume.state()?.summary.is_none() {
@@ -121,9 +122,10 @@ async fn delete_surplus(volume: &Volume) -> io::Result<()> {
     if volume.state()?.has_surplus_copy() {
         *copy = None;
         volume.note_summary(None)?;
+        volume.state()?.space = Default::default();
         // The record has dropped the copy, so its absence must not cost this node its vote.
         volume.save_image(None).await?;
-        LocalCopy::delete(&volume.directory).await?;
+        LocalCopy::delete(&volume.directory, &volume.checkpoints).await?;
     }
     Ok(())
 }
@@ -144,10 +146,13 @@ async fn begin_term(volume: &Arc<Volume>) -> io::Result<()> {
 }
 
 async fn maintain_primary(volume: &Volume, source: &Source) -> io::Result<()> {
-    let (size, is_exported, verified) = {
+    let ((size, needed), is_exported, verified) = {
         let state = volume.state()?;
-        (state.wanted_size, state.export.is_some(), state.voter.header.verified)
+        (state.wanted, state.export.is_some(), state.voter.header.verified)
     };
+    if let Some(needed) = needed.filter(|_| needed != volume.needed()) {
+        source.set_needed(needed).await?;
+    }
     if volume.summary().size < size {
         let _tried_again = source.grow(size).await;
     }

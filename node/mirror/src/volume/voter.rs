@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use gossip_core::id::NodeId;
-use mirror_core::{Body, Effect, Input, Machine, Millis, Vote};
+use mirror_core::{Body, Effect, Input, Machine, Millis, Question, Vote};
 
 use crate::frames::Greeting;
 use crate::storage::state_file::{Header, Stored};
@@ -39,6 +39,8 @@ pub(super) struct Voter {
     last: Stored,
     saved_stamp: u64,
     waiting: VecDeque<(u64, NodeId, Message)>,
+    /// The last read and the last request for the tie-breaker, each with the save that it waits for.
+    questions: [Option<(u64, Question<NodeId>)>; 2],
     heard: Millis,
     grace_until: Millis,
     /// The disk hangs, so the lease should lapse.
@@ -57,6 +59,7 @@ impl Voter {
             saved_stamp: last.stamp,
             last,
             waiting,
+            questions: [None, None],
             heard: now,
             grace_until,
             is_hung,
@@ -76,9 +79,18 @@ impl Voter {
             self.machine.handle(now, input, &mut effects);
         }
         for effect in effects {
-            let Effect::Send(to, mut message) = effect else {
-                self.note_change();
-                continue;
+            let (to, mut message) = match effect {
+                Effect::Send(to, message) => (to, message),
+                Effect::Save => {
+                    self.note_change();
+                    continue;
+                }
+                Effect::Ask(question) => {
+                    let is_request = question.request.is_some();
+                    let awaited = if is_request { self.saves.wanted } else { 0 };
+                    self.questions[usize::from(is_request)] = Some((awaited, question));
+                    continue;
+                }
             };
             let awaited = match message.body {
                 Body::Ping(..) if self.is_hung => continue,
@@ -96,6 +108,12 @@ impl Voter {
             }
         }
         ready
+    }
+
+    pub(super) fn take_question(&mut self, is_request: bool) -> Option<Question<NodeId>> {
+        let waiting = &mut self.questions[usize::from(is_request)];
+        let (_, question) = waiting.take_if(|(awaited, _)| *awaited <= self.saves.done)?;
+        self.machine.record().is_some_and(|own| own.version == question.version).then_some(question)
     }
 
     fn is_premature(&mut self, now: Millis, from: NodeId, message: &Message) -> bool {

@@ -10,6 +10,7 @@ use starling_agent::error::ServiceError;
 use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
+use starling_api::file::project::follow::{Follow, FollowRequest};
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
 };
@@ -52,8 +53,18 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/v1/projects/{project}/config", deployed_config).returns::<DeployedConfig>(),
         Route::post("/v1/projects/{project}/rollback", roll_back_project)
             .query::<AckQuery>()
+            .query::<CheckQuery>()
             .body::<RollbackRequest>(Role::Deployer)
             .produces(NDJSON),
+        Route::post("/v1/projects/{project}/deliveries/{rollout}", confirm_delivery)
+            .returns::<Value>(),
+        Route::post("/v1/projects/{project}/follow", follow_sources)
+            .body_with::<FollowRequest>(Limit::FILE, |_| Role::Deployer)
+            .returns::<Follow>()
+            .uninterruptible(),
+        Route::delete("/v1/projects/{project}/follow", stop_following)
+            .returns::<Follow>()
+            .uninterruptible(),
         Route::post("/v1/projects/{project}/actions", project_action)
             .body::<ActionRequest>(Role::Deployer)
             .returns::<ActionReport>()
@@ -116,9 +127,38 @@ async fn roll_back_project(
     Extension(principal): Extension<Principal>,
     Path(project): Path<String>,
     Query(AckQuery { ack }): Query<AckQuery>,
+    Query(CheckQuery { check }): Query<CheckQuery>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    service.roll_back_project(&principal, &project, ack, strict_body(body)?).await.map(event_lines)
+    service
+        .roll_back_project(&principal, &project, (ack, check), strict_body(body)?)
+        .await
+        .map(event_lines)
+}
+
+async fn confirm_delivery(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path((project, id)): Path<(String, u32)>,
+) -> Result<Json<Value>, ServiceError> {
+    service.confirm_delivery(&principal, &project, id).await.map(|()| Json(json!({})))
+}
+
+async fn follow_sources(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+    body: Result<Json<Value>, JsonRejection>,
+) -> Result<Json<Follow>, ServiceError> {
+    service.follow_sources(&principal, &project, strict_body(body)?).await.map(Json)
+}
+
+async fn stop_following(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+) -> Result<Json<Follow>, ServiceError> {
+    service.stop_following(&principal, &project).await.map(Json)
 }
 
 async fn project_action(

@@ -11,7 +11,8 @@ use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::query::{Page, PageQuery};
-use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
+use starling_api::volumes::checkpoints::{CheckpointList, CreateCheckpoint};
+use starling_api::volumes::replication::{PromoteQuery, RepairQuery, ReplicationRequest};
 use starling_api::volumes::{
     CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
     RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
@@ -42,6 +43,18 @@ pub(super) fn routes() -> Vec<Route> {
         ),
         change(Route::post("/v1/volumes/{name}/promote", promote_volume).query::<PromoteQuery>()),
         change(Route::post("/v1/volumes/{name}/verify", verify_volume)),
+        change(Route::post("/v1/volumes/{name}/repair", repair_volume)).query::<RepairQuery>(),
+        Route::get("/v1/volumes/{name}/checkpoints", list_checkpoints).returns::<CheckpointList>(),
+        Route::post("/v1/volumes/{name}/checkpoints", create_checkpoint)
+            .body::<CreateCheckpoint>(Role::Deployer)
+            .returns::<CheckpointList>()
+            .uninterruptible(),
+        Route::delete("/v1/volumes/{name}/checkpoints/{checkpoint}", remove_checkpoint)
+            .returns::<CheckpointList>()
+            .uninterruptible(),
+        Route::post("/v1/volumes/{name}/checkpoints/{checkpoint}/restore", restore_checkpoint)
+            .returns::<CheckpointList>()
+            .uninterruptible(),
         Route::get("/v1/volumes/{name}/export", export_volume)
             .query::<ExportVolumeQuery>()
             .produces(TAR),
@@ -154,10 +167,53 @@ async fn promote_volume(
     service.promote_volume(&principal, &name, query).await.map(Json)
 }
 
+async fn repair_volume(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(query): Query<RepairQuery>,
+) -> Result<Json<VolumeReport>, ServiceError> {
+    service.repair_volume(&principal, &name, query).await.map(Json)
+}
+
 async fn verify_volume(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
     Path(name): Path<String>,
 ) -> Result<Json<VolumeReport>, ServiceError> {
     service.verify_volume(&principal, &name).await.map(Json)
+}
+
+async fn list_checkpoints(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Result<Json<CheckpointList>, ServiceError> {
+    service.list_checkpoints(&principal, &name).await.map(Json)
+}
+
+async fn create_checkpoint(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    body: Result<Json<CreateCheckpoint>, JsonRejection>,
+) -> Result<Json<CheckpointList>, ServiceError> {
+    let wanted = decode(body, ErrorKind::Invalid, "bad_request", "invalid checkpoint")?;
+    service.create_checkpoint(&principal, &name, wanted).await.map(Json)
+}
+
+async fn remove_checkpoint(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path((name, checkpoint)): Path<(String, String)>,
+) -> Result<Json<CheckpointList>, ServiceError> {
+    service.remove_checkpoint(&principal, &name, &checkpoint).await.map(Json)
+}
+
+async fn restore_checkpoint(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path((name, checkpoint)): Path<(String, String)>,
+) -> Result<Json<CheckpointList>, ServiceError> {
+    service.restore_checkpoint(&principal, &name, &checkpoint).await.map(Json)
 }

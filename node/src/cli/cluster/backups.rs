@@ -102,7 +102,7 @@ pub(crate) struct ConfigureArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-struct Credentials {
+pub(super) struct Credentials {
     /// A file with the repository's password [default: $RESTIC_PASSWORD]
     #[arg(long, value_name = "FILE", requires = "repository")]
     password_file: Option<PathBuf>,
@@ -180,7 +180,7 @@ fn read(path: &Path) -> Result<String, Complaint> {
 }
 
 impl Credentials {
-    fn for_repository(self, location: String) -> Result<RepositoryChange, Complaint> {
+    pub(super) fn for_repository(self, location: String) -> Result<RepositoryChange, Complaint> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let [password, ssh_key, ssh_known_hosts] =
             [self.password_file, self.ssh_key, self.ssh_known_hosts]

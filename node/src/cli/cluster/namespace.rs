@@ -208,7 +208,7 @@ fn table(list: &Listing<NamespaceDetail>) -> Table {
             _ if *policy == Policy::restricted() => "restricted",
             _ => "custom",
         };
-        let [namespace, cpu, memory, gpus, tasks] = quota::row(view);
+        let [namespace, cpu, memory, gpus, tasks, ..] = quota::row(view);
         table.row([namespace, kind.to_owned(), cpu, memory, gpus, tasks]);
     }
     table

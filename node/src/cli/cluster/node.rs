@@ -16,6 +16,7 @@ mod describe;
 mod drain;
 mod impact;
 mod inspect;
+mod reboot;
 mod remove;
 mod replace;
 
@@ -56,6 +57,9 @@ pub(crate) enum NodeCommand {
     /// Cordon nodes and move their tasks elsewhere
     #[command(after_help = describe::DRAIN_EXAMPLES)]
     Drain(describe::DrainArgs),
+    /// Drain, reboot and uncordon nodes, one at a time
+    #[command(after_help = reboot::EXAMPLES)]
+    Reboot(reboot::RebootArgs),
     /// Give a dead node's labels and work to another node, and restore its data from backups
     #[command(after_help = replace::EXAMPLES)]
     Replace(Box<replace::ReplaceArgs>),
@@ -91,6 +95,7 @@ pub(crate) async fn run(
         Some(NodeCommand::Cordon(args)) => describe::cordon(args, true, client, out).await,
         Some(NodeCommand::Uncordon(args)) => describe::cordon(args, false, client, out).await,
         Some(NodeCommand::Drain(args)) => describe::drain(args, client, out).await,
+        Some(NodeCommand::Reboot(args)) => reboot::run(args, client, out).await,
         Some(NodeCommand::Replace(args)) => replace::run(*args, client, out).await,
         Some(NodeCommand::Rm(args)) => remove::run(args, client, out).await,
     }

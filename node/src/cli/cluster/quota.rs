@@ -39,7 +39,7 @@ pub(crate) enum QuotaCommand {
 
 /// The flags of `quota set`. What is not named stays as it is.
 #[derive(Args, Clone, Debug)]
-#[group(id = "bounds", required = true, multiple = true, args = ["cpus", "memory", "gpus", "tasks"])]
+#[group(id = "bounds", required = true, multiple = true, args = ["cpus", "memory", "gpus", "tasks", "volumes", "volume_size"])]
 pub(crate) struct SetArgs {
     /// Namespace name
     namespace: String,
@@ -55,6 +55,12 @@ pub(crate) struct SetArgs {
     /// Number of replicas and tasks
     #[arg(long, value_name = "N")]
     tasks: Option<u64>,
+    /// Number of replicated volumes, including those of projects
+    #[arg(long, value_name = "N")]
+    volumes: Option<u64>,
+    /// Their total size, such as 100G
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    volume_size: Option<u64>,
     #[command(flatten)]
     ack: AckArgs,
 }
@@ -85,6 +91,8 @@ pub(crate) async fn run(
                 memory_bytes: args.memory.or(before.memory_bytes),
                 gpus: args.gpus.or(before.gpus),
                 tasks: args.tasks.or(before.tasks),
+                volumes: args.volumes.or(before.volumes),
+                volume_bytes: args.volume_size.or(before.volume_bytes),
             };
             bound(&args.namespace, quota, client, out).await
         }
@@ -114,6 +122,8 @@ pub(super) fn say(namespace: &str, quota: &Quota) -> String {
         quota.memory_bytes.map(show_bytes),
         quota.gpus.map(|gpus| format!("{gpus} gpus")),
         quota.tasks.map(|tasks| format!("{tasks} tasks")),
+        quota.volumes.map(|volumes| format!("{volumes} replicated volumes")),
+        quota.volume_bytes.map(|bytes| format!("{} in replicated volumes", show_bytes(bytes))),
     ];
     let each: Vec<_> = each.into_iter().flatten().collect();
     let most = if each.is_empty() { "unlimited".to_owned() } else { each.join(", ") };
@@ -121,12 +131,12 @@ pub(super) fn say(namespace: &str, quota: &Quota) -> String {
 }
 
 fn table(list: &Listing<NamespaceView>) -> Table {
-    let mut table = Table::new(["NAMESPACE", "CPU", "MEMORY", "GPUS", "TASKS"]);
+    let mut table = Table::new(["NAMESPACE", "CPU", "MEMORY", "GPUS", "TASKS", "VOLUMES", "SIZE"]);
     list.items.iter().for_each(|view| table.row(row(view)));
     table
 }
 
-pub(super) fn row(NamespaceView { namespace, quota, used }: &NamespaceView) -> [String; 5] {
+pub(super) fn row(NamespaceView { namespace, quota, used }: &NamespaceView) -> [String; 7] {
     let of = |used: String, most: Option<String>| match most {
         Some(most) => format!("{used}/{most}"),
         None => used,
@@ -138,6 +148,8 @@ pub(super) fn row(NamespaceView { namespace, quota, used }: &NamespaceView) -> [
         of(show_bytes(has.memory_bytes), quota.memory_bytes.map(show_bytes)),
         of(has.gpus.to_string(), quota.gpus.map(|gpus| gpus.to_string())),
         of(used.tasks.to_string(), quota.tasks.map(|tasks| tasks.to_string())),
+        of(used.volumes.to_string(), quota.volumes.map(|volumes| volumes.to_string())),
+        of(show_bytes(used.volume_bytes), quota.volume_bytes.map(show_bytes)),
     ]
 }
 
@@ -151,15 +163,15 @@ mod tests {
             "items": [
                 { "namespace": "default", "quota": {},
                   "used": { "cpu_milli": 500, "memory_bytes": 1 << 30, "tasks": 2 } },
-                { "namespace": "team", "quota": { "cpu_milli": 8000, "tasks": 10 },
-                  "used": { "cpu_milli": 0, "memory_bytes": 0, "tasks": 0 } },
+                { "namespace": "team", "quota": { "cpu_milli": 8000, "tasks": 10, "volumes": 4 },
+                  "used": { "cpu_milli": 0, "memory_bytes": 0, "tasks": 0, "volumes": 1, "volume_bytes": 1 << 30 } },
             ],
             "as_of": 0, "view": { "peer": "h1", "heard": 1, "known": 1, "silent": [] },
         });
         let list = serde_json::from_value(list).expect("a listing");
-        let expected = "NAMESPACE  CPU  MEMORY  GPUS  TASKS\n\
-                        default    0.5  1GiB    0     2\n\
-                        team       0/8  0B      0     0/10\n";
+        let expected = "NAMESPACE  CPU  MEMORY  GPUS  TASKS  VOLUMES  SIZE\n\
+                        default    0.5  1GiB    0     2      0        0B\n\
+                        team       0/8  0B      0     0/10   1/4      1GiB\n";
         assert_eq!(table(&list).print(None), expected);
         let quota = Quota { cpu_milli: Some(8000), tasks: Some(3), ..Quota::default() };
         assert_eq!(say("team", &quota), "quota of team: 8 cpu, 3 tasks");

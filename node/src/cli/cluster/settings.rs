@@ -1,5 +1,8 @@
 //! `cluster`: the settings that all nodes share.
 
+mod stop;
+mod tiebreaker;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -15,7 +18,8 @@ const PATH: &str = "/v1/settings";
 
 pub(crate) const ABOUT: &str = "Examples:\n  \
     starling cluster settings\n  \
-    starling cluster configure --lost-after 20s";
+    starling cluster configure --lost-after 20s\n  \
+    starling cluster tiebreaker set sftp:starling@nas:/srv/starling";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -23,6 +27,15 @@ pub(crate) enum ClusterCommand {
     Settings,
     /// Change some settings, and keep the others
     Configure(ConfigureArgs),
+    /// Let an SFTP or S3 server vote, so that two machines fail over
+    #[command(subcommand_required = true, after_help = tiebreaker::EXAMPLES)]
+    Tiebreaker {
+        #[command(subcommand)]
+        command: tiebreaker::TiebreakerCommand,
+    },
+    /// Stop the tasks and the agent of every node, as before a power cut
+    #[command(after_help = stop::ABOUT)]
+    Stop,
 }
 
 #[derive(Args, Debug)]
@@ -53,18 +66,28 @@ pub(crate) async fn run(
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    if let ClusterCommand::Configure(args) = command {
-        let change = Settings {
-            lost_after_s: args.lost_after.map(times::seconds_up),
-            isolation_delay_s: args.isolation_delay.map(times::seconds_up),
-            flap_delay_s: args.flap_delay.map(times::seconds_up),
-            group_alerts: args.group_alerts,
-            compose_copies: args.compose_copies,
-            keep_replaced_images: args.keep_replaced_images,
-        };
-        let answer = client.post(PATH, &change, Patience::Ordinary).await?;
-        return report(&answer, out, |_| "changed the cluster's settings".to_owned());
+    match command {
+        ClusterCommand::Settings => show(client, out).await,
+        ClusterCommand::Configure(args) => configure(args, client, out).await,
+        ClusterCommand::Tiebreaker { command } => tiebreaker::run(command, client, out).await,
+        ClusterCommand::Stop => stop::run(client, out).await,
     }
+}
+
+async fn configure(args: ConfigureArgs, client: &mut Client, out: Output) -> Result<u8, Failed> {
+    let change = Settings {
+        lost_after_s: args.lost_after.map(times::seconds_up),
+        isolation_delay_s: args.isolation_delay.map(times::seconds_up),
+        flap_delay_s: args.flap_delay.map(times::seconds_up),
+        group_alerts: args.group_alerts,
+        compose_copies: args.compose_copies,
+        keep_replaced_images: args.keep_replaced_images,
+    };
+    let answer = client.post(PATH, &change, Patience::Ordinary).await?;
+    report(&answer, out, |_| "changed the cluster's settings".to_owned())
+}
+
+async fn show(client: &mut Client, out: Output) -> Result<u8, Failed> {
     let answer = client.get(PATH).await?;
     if out.format == Format::Json {
         out.json(answer.bytes())?;

@@ -1,5 +1,7 @@
 //! `volume`: lists, creates, moves and removes volumes.
 
+mod checkpoint;
+
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -68,6 +70,17 @@ pub(crate) enum VolumeCommand {
         /// NAME or NAMESPACE/NAME
         name: String,
     },
+    /// Check and correct the file system of a replicated volume, which restarts its tasks
+    Repair {
+        /// NAME or NAMESPACE/NAME
+        name: String,
+        /// Go on if the disk has no space to keep the old state
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Keep the state of a replicated volume, and return to it
+    #[command(subcommand)]
+    Checkpoint(checkpoint::CheckpointCommand),
     /// List volumes and the nodes that have their data
     #[command(visible_alias = "list")]
     Ls {
@@ -214,6 +227,11 @@ pub(crate) async fn run(
             "verified",
             out,
         )?,
+        VolumeCommand::Checkpoint(command) => checkpoint::run(command, client, out).await?,
+        VolumeCommand::Repair { name, force } => {
+            let route = with_flag(&path(&name, "/repair", None), "force", force);
+            report(client.post_slowly(&route).await?.bytes(), "repaired", out)?;
+        }
         VolumeCommand::Create { name, node, cache, replication } => {
             let replication = Some(replication.request())
                 .filter(|request| *request != ReplicationRequest::default());
@@ -428,14 +446,10 @@ fn table(list: &Listing<VolumeView>) -> Table {
                         MirrorState::Diverged => "diverged".to_owned(),
                     }
                 });
-            let size = match volume
-                .replication
-                .as_ref()
-                .map(|replication| show_bytes(replication.settings.size))
-            {
-                Some(total) if size.is_empty() => total,
-                Some(total) => format!("{size} of {total}"),
-                None => size,
+            let size = match volume.replication.as_ref().map(|replication| replication.settings) {
+                Some(own) if size.is_empty() => show_bytes(own.size),
+                Some(own) if !own.is_elastic => format!("{size} of {}", show_bytes(own.size)),
+                _ => size,
             };
             table.row([volume.reference(), node, state, size, outer.clone(), users.clone()]);
         }

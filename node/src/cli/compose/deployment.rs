@@ -68,7 +68,12 @@ async fn origin(
     if !is_confirmed && !known.is_empty() {
         return Err(own.refusal(&project.name, known).into());
     }
-    Ok(Origin { checkout: own, is_confirmed, commit: checkout::head(&project.directory) })
+    Ok(Origin {
+        checkout: own,
+        is_confirmed,
+        commit: checkout::head(&project.directory),
+        url: None,
+    })
 }
 
 impl Deployment {
@@ -120,7 +125,11 @@ impl Deployment {
         Ok(Self { disabled: project.disabled.clone(), project: Some(project), ..found })
     }
 
-    async fn named(args: &ProjectArgs, name: &str, client: &mut Client) -> Result<Self, Failed> {
+    pub(super) async fn named(
+        args: &ProjectArgs,
+        name: &str,
+        client: &mut Client,
+    ) -> Result<Self, Failed> {
         let mut namespace = args.namespace.clone();
         if namespace.is_none() && matches!(client.door(), crate::client::door::Door::Endpoints(_)) {
             namespace = client

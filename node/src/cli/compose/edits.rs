@@ -41,6 +41,7 @@ type Mounts = BTreeMap<String, PathBuf>;
 pub(super) struct Delivered {
     volumes: BTreeMap<String, Mounts>,
     copies: u8,
+    stays_home: bool,
 }
 
 impl Delivered {
@@ -52,7 +53,9 @@ impl Delivered {
         }
         volumes
             .retain(|_, mounts| mounts.values().any(|source| source.try_exists().unwrap_or(true)));
-        Self { volumes, copies: stack.copies.unwrap_or(1) }
+        let mut groups = stack.jobs.iter().flat_map(|job| &job.spec.groups);
+        let stays_home = groups.any(|group| group.depends_on_its_node());
+        Self { volumes, copies: stack.copies.unwrap_or(1), stays_home }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -107,15 +110,33 @@ impl Delivery {
     }
 }
 
-/// A conflict in any volume leaves all unchanged.
+/// Edits that have no conflict, and are yet to be sent.
+#[derive(Default)]
+pub(super) struct Edits {
+    all: Vec<Delivery>,
+    /// Whether they write or delete a live file.
+    pub(super) is_change: bool,
+}
+
 pub(super) async fn deliver(
     args: &EditArgs,
     deployment: &Deployment,
-    Delivered { volumes, copies }: Delivered,
+    paths: Delivered,
     client: &mut Client,
     out: Output,
 ) -> Result<(), Failed> {
-    let mut all = Vec::new();
+    find(args, deployment, paths, client, out).await?.deliver(client, out).await
+}
+
+/// A conflict in any volume fails it.
+pub(super) async fn find(
+    args: &EditArgs,
+    deployment: &Deployment,
+    Delivered { volumes, copies, stays_home }: Delivered,
+    client: &mut Client,
+    out: Output,
+) -> Result<Edits, Failed> {
+    let (mut all, mut is_change) = (Vec::new(), false);
     let is_delivered = |path: &&PathBuf| {
         volumes
             .values()
@@ -133,8 +154,10 @@ pub(super) async fn deliver(
             deployment.volume_route(&volume) + "/edits",
             volume == volume_name(&deployment.view.summary.name),
         );
+        let mut is_new = false;
         let history = match client.wait_for(&route).await {
             Err(failed) if is_project && failed.code() == Some("no_such_volume") => {
+                is_new = true;
                 History::default()
             }
             // It may be on an older node, or have a copy for each replica.
@@ -172,7 +195,8 @@ pub(super) async fn deliver(
             out.warn(&format!("warning: {} is not delivered: {why}", list(paths.clone())));
         }
         if is_project && !scan.is_empty() {
-            let wanted = Reservation { copies, bytes: scan.bytes() };
+            let wanted =
+                Reservation { copies, bytes: scan.bytes(), stays_home: stays_home && is_new };
             client
                 .post(&format!("{}/volume", deployment.route), &wanted, Patience::Unlimited)
                 .await?;
@@ -186,33 +210,40 @@ pub(super) async fn deliver(
         }));
     }
     for delivery in &all {
-        delivery.send(true, client).await?;
+        let report = delivery.send(true, client).await?;
+        is_change |= report.written > 0 || delivery.scan.removes_files();
     }
-    for delivery in &all {
-        let Report { written, replaced, differing, deleted, trash, kept, .. } =
-            delivery.send(false, client).await?;
-        if written > 0 {
-            out.note(&format!("changed files delivered: {written}"));
-        }
-        if !replaced.is_empty() {
-            out.note(&format!("replaced: {}", delivery.names(&replaced)));
-        }
-        if !deleted.is_empty() {
-            out.note(&format!("deleted: {}", delivery.names(&deleted)));
-        }
-        if let Some(trash) = trash {
-            let volume = &delivery.volume;
-            out.note(&format!("for {TRASH_DAYS} days, `starling volume export {volume} | tar -x {trash}` fetches them"));
-        }
-        if !differing.is_empty() {
-            out.warn(&format!(
+    Ok(Edits { all, is_change })
+}
+
+impl Edits {
+    pub(super) async fn deliver(self, client: &mut Client, out: Output) -> Result<(), Failed> {
+        for delivery in &self.all {
+            let Report { written, replaced, differing, deleted, trash, kept, .. } =
+                delivery.send(false, client).await?;
+            if written > 0 {
+                out.note(&format!("changed files delivered: {written}"));
+            }
+            if !replaced.is_empty() {
+                out.note(&format!("replaced: {}", delivery.names(&replaced)));
+            }
+            if !deleted.is_empty() {
+                out.note(&format!("deleted: {}", delivery.names(&deleted)));
+            }
+            if let Some(trash) = trash {
+                let volume = &delivery.volume;
+                out.note(&format!("for {TRASH_DAYS} days, `starling volume export {volume} | tar -x {trash}` fetches them"));
+            }
+            if !differing.is_empty() {
+                out.warn(&format!(
                 "warning: the live files differ from {}, and stay; --overwrite PATH replaces them",
                 delivery.names(&differing)
             ));
+            }
+            if !kept.is_empty() {
+                out.warn(&format!("warning: the running project still has {}, which this checkout lacks; that may be the only copy of a task's data. If it is not, delete it with `starling compose exec`", delivery.names(&kept)));
+            }
         }
-        if !kept.is_empty() {
-            out.warn(&format!("warning: the running project still has {}, which this checkout lacks; that may be the only copy of a task's data. If it is not, delete it with `starling compose exec`", delivery.names(&kept)));
-        }
+        Ok(())
     }
-    Ok(())
 }

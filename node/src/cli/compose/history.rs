@@ -4,24 +4,31 @@ use clap::Args;
 use gossip_core::spec::JobSpec;
 use serde_json::json;
 use starling_agent::host::clock::wall_now;
-use starling_api::file::project::Condition;
+use starling_api::file::project::{Condition, UpEvent};
 use starling_api::file::revision::{
-    DeployedConfig, RevisionList, RevisionState, RollbackRequest, Source,
+    DeployedConfig, RevisionList, RevisionState, RollbackPlan, RollbackRequest, Source,
 };
-use starling_api::times::age;
+use starling_api::times::{age, timestamp};
+use starling_api::types::Complaint;
 
 use super::deployment::Deployment;
 use super::progress::{Report, follow};
 use super::up::verdict;
 use crate::cli::errors::Failed;
 use crate::cli::output::table::Table;
-use crate::cli::output::{Format, Output};
-use crate::client::Client;
+use crate::cli::output::{Format, Output, prompt};
+use crate::client::{Client, parse};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct RollbackArgs {
     /// A number from `history` [default: the last good revision before the version that runs]
     revision: Option<u64>,
+    /// Also return the project volume to its state at the end of that revision
+    #[arg(long)]
+    with_data: bool,
+    /// Do not ask before data is replaced
+    #[arg(short, long)]
+    yes: bool,
     /// Wait until the services are running and healthy
     #[arg(long)]
     wait: bool,
@@ -56,7 +63,9 @@ pub(super) async fn history(
             (RevisionState::RolledBack, false) => "rolled back",
             (RevisionState::Applied, false) => "replaced",
         };
-        let (author, mut changes) = (&revision.author, revision.changes.iter().cloned());
+        let rejection = revision.rejection.iter().map(|why| format!("rejected: {why}"));
+        let (author, mut changes) =
+            (&revision.author, revision.changes.iter().cloned().chain(rejection));
         table.row([
             revision.number.to_string(),
             age(now, author.time),
@@ -82,21 +91,65 @@ pub(super) async fn history(
     Ok(0)
 }
 
+/// Shows what a rollback of data would do, and asks.
+async fn confirm(
+    route: &str,
+    request: &RollbackRequest,
+    is_agreed: bool,
+    client: &mut Client,
+    out: Output,
+) -> Result<RollbackPlan, Failed> {
+    let mut client = Client::new(client.door().clone());
+    let line = client.post_lines(&format!("{route}?check=true"), request).await?.next().await?;
+    let UpEvent::Planned { plan } = parse(&line.unwrap_or_default())? else {
+        return Err(Complaint::new("bad_answer", "the agent has sent no plan").into());
+    };
+    let time = plan.checkpoint.unwrap_or_else(wall_now);
+    out.warn(&format!(
+        "the data returns to the end of revision {}, {} ago ({}); all later writes are undone",
+        plan.to,
+        age(wall_now(), time),
+        timestamp(time)
+    ));
+    let others = plan
+        .unsaved
+        .iter()
+        .map(String::as_str)
+        .chain(["what the services have sent to other systems"]);
+    out.warn(&format!("not rolled back: {}", Vec::from_iter(others).join(", ")));
+    if !is_agreed {
+        let refusal = Complaint::new("not_confirmed", "nothing was rolled back");
+        prompt::confirm(
+            "Restart the project with that data?",
+            refusal.hint("add --yes to go on without a question"),
+        )?;
+    }
+    Ok(plan)
+}
+
 pub(super) async fn rollback(
     args: RollbackArgs,
     deployment: &Deployment,
     client: &mut Client,
     out: Output,
 ) -> Result<u8, Failed> {
-    let request = RollbackRequest {
+    let mut request = RollbackRequest {
         to: args.revision,
         until: args.wait.then_some(Condition::Healthy),
         wait_timeout_s: args.wait_timeout,
         stop_timeout_s: args.timeout,
+        with_data: args.with_data,
+        parent: None,
     };
-    let exit =
-        follow(&format!("{}/rollback", deployment.route), &request, Report::Jobs, client, out)
-            .await?;
+    let route = format!("{}/rollback", deployment.route);
+    if args.with_data {
+        let plan = confirm(&route, &request, args.yes, client, out).await?;
+        (request.to, request.parent) = (Some(plan.to), Some(plan.from));
+        let exit = follow(&route, &request, Report::Jobs, client, out).await?;
+        out.note(&format!("note: for a day, `starling compose rollback --with-data {}` brings the replaced data back", plan.from));
+        return verdict(deployment, client, out).await.map(|()| exit);
+    }
+    let exit = follow(&route, &request, Report::Jobs, client, out).await?;
     let has_data = |spec: &JobSpec| {
         spec.groups.iter().any(|group| group.volumes().next().is_some())
             || spec.binds().next().is_some()
@@ -125,7 +178,7 @@ pub(super) async fn restored(
         .iter()
         .map(|each| &each.author.source)
         .rfind(|source| **source != Source::Commands);
-    Ok(if matches!(last, Some(Source::Rollback { .. })) { others } else { Vec::new() })
+    Ok(if last.and_then(Source::target).is_some() { others } else { Vec::new() })
 }
 
 pub(super) async fn deployed(

@@ -18,7 +18,7 @@ use super::edits::Delivered;
 use super::local::{self, Builds};
 use super::progress::{Report, follow};
 use super::services::CommandArgs;
-use super::up::{deliver, select, warn};
+use super::up::{find_edits, select, warn};
 use crate::cli::errors::Failed;
 use crate::cli::job::run::{After, Wish, foreground, leave};
 use crate::cli::output::Output;
@@ -100,7 +100,10 @@ pub(super) async fn run(
     for (name, service) in &mut request.services {
         service.until = job.dependencies.get(name).copied().unwrap_or(service.until);
     }
-    deliver(&Default::default(), (deployment, paths, &request), client, out).await?;
+    find_edits(&Default::default(), (deployment, paths, &request), client, out)
+        .await?
+        .deliver(client, out)
+        .await?;
     // Standard output is left to the command.
     follow(&format!("{}/up", deployment.route), &request, Report::Nothing, client, out).await?;
     let (mut spec, keyboard) = (

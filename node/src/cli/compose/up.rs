@@ -14,14 +14,16 @@ use starling_api::file::project::{
     Action, ActionRequest, Condition, ProjectJob, ProjectList, ProjectSummary, Replace, UpRequest,
 };
 use starling_api::file::resources::{Prerequisites, Recreate};
+use starling_api::file::revision::{Guard, GuardChange};
 use starling_api::file::storage::{FILES, Move, Original, volume_name};
+use starling_api::times::seconds_up;
 use starling_api::types::Complaint;
 use starling_core::view::{JobState, JobView};
 
 use super::deployment::{Deployment, Renew, Translated};
-use super::edits::{self, Delivered, EditArgs};
+use super::edits::{self, Delivered, EditArgs, Edits};
 use super::local::{self, Builds};
-use super::progress::{Report, follow};
+use super::progress::{Report, follow, follow_with};
 use super::services;
 use crate::cli::errors::Failed;
 use crate::cli::interrupt::{Interrupts, or_interrupt};
@@ -46,6 +48,15 @@ pub(super) struct UpArgs {
     /// Keep the project's data on this many nodes, so that it fails over; the project remembers it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
     copies: Option<u8>,
+    /// Hold clients during an update, and undo it with its data if it fails a trial; the project remembers it
+    #[arg(long)]
+    guard: bool,
+    /// Under the guard, how long all services must work [default: 15s]
+    #[arg(long, value_name = "TIME", value_parser = starling_api::times::parse, conflicts_with = "no_guard")]
+    trial: Option<Duration>,
+    /// Turn the guard off
+    #[arg(long, conflicts_with = "guard")]
+    no_guard: bool,
     #[command(flatten)]
     edits: EditArgs,
     #[arg(skip)]
@@ -115,6 +126,26 @@ impl UpArgs {
             wait: true,
             wait_timeout: Some(seconds),
             ..Self::default()
+        }
+    }
+
+    /// A deployment of a commit that the project follows.
+    pub(super) fn of_commit(copies: Option<u8>) -> Self {
+        Self { detach: true, remove_orphans: true, no_build: true, copies, ..Self::default() }
+    }
+
+    /// `known` is the project's guard.
+    fn guard(&self, known: Option<Guard>) -> Option<GuardChange> {
+        let old = known.unwrap_or_default();
+        let trial_s = self.trial.map(|time| seconds_up(time).try_into().unwrap_or(u32::MAX));
+        let start_s = self.wait_timeout.filter(|seconds| *seconds > 0).unwrap_or(old.start_s);
+        let new = Guard {
+            trial_s: trial_s.unwrap_or(old.trial_s),
+            start_s: start_s.min(Guard::SECONDS_MAX),
+        };
+        match self.guard || self.trial.is_some() {
+            true => Some(GuardChange::On(new)),
+            false => known.and(self.no_guard.then_some(GuardChange::Off)),
         }
     }
 
@@ -247,7 +278,13 @@ pub(super) async fn up(
         .await;
     }
     let names: Vec<_> = translated.stack.jobs.iter().map(|job| job.service.clone()).collect();
-    let exit = or_interrupt(start(&args, translated, &mut deployment, client, out)).await?;
+    let exit = match or_interrupt(Box::pin(start(&args, translated, &mut deployment, client, out)))
+        .await
+    {
+        // The output and the exit codes that follow tell of it.
+        Err(failed) if failed.code() == Some("service_crashed") && !(args.detach || args.wait) => 0,
+        exit => exit?,
+    };
     or_interrupt(verdict(&deployment, client, out)).await?;
     if args.detach || args.wait || exit != 0 {
         return Ok(exit);
@@ -272,13 +309,28 @@ pub(super) async fn start(
     let paths = Delivered::of(&stack);
     let mut request = deployment.sign(args.complete(stack.into_request(home, prerequisites)));
     request.orphans = orphans(args, deployment, out);
-    deliver(&args.edits, (deployment, paths, &request), client, out).await?;
+    request.guard = args.guard(deployment.view.summary.guard);
+    let edits = find_edits(&args.edits, (deployment, paths, &request), client, out).await?;
+    let ProjectSummary { revision, copies, .. } = deployment.view.summary;
+    // The agent first makes a checkpoint without them.
+    request.has_files =
+        edits.is_change && revision > 0 && copies > Some(1) && request.copies > Some(1);
+    let files = match request.has_files {
+        true => Some((edits, format!("{}/deliveries", deployment.route))),
+        false => edits.deliver(client, out).await.map(|()| None)?,
+    };
     let (moves, _) = deployment.view.layout.plan(&request.parts);
     if !moves.is_empty() && !deployment.view.jobs.is_empty() {
         out.note("copying the project's data; the services that use it stop meanwhile");
     }
-    let sent =
-        follow(&format!("{}/up", deployment.route), &request, Report::Jobs, client, out).await;
+    let sent = follow_with(
+        &format!("{}/up", deployment.route),
+        &request,
+        (Report::Jobs, files),
+        client,
+        out,
+    )
+    .await;
     // The data may have moved although a service has failed.
     let recorded = record_moved_files(&moves, args, deployment, client, out).await;
     sent.and_then(|exit| recorded.map(|()| exit))
@@ -407,18 +459,18 @@ fn orphans(args: &UpArgs, deployment: &Deployment, out: Output) -> BTreeSet<Stri
     BTreeSet::new()
 }
 
-/// Delivers the checkout's edits, unless the agent would refuse the request that follows them.
-pub(super) async fn deliver(
+/// The checkout's edits, unless the agent would refuse the request that goes with them.
+pub(super) async fn find_edits(
     args: &EditArgs,
     (deployment, paths, request): (&Deployment, Delivered, &UpRequest),
     client: &mut Client,
     out: Output,
-) -> Result<(), Failed> {
+) -> Result<Edits, Failed> {
     if request.origin.is_some() && !paths.is_empty() {
         let route = format!("{}/up?check=true", deployment.route);
         follow(&route, request, Report::Nothing, client, out).await?;
     }
-    edits::deliver(args, deployment, paths, client, out).await
+    edits::find(args, deployment, paths, client, out).await
 }
 
 /// Shows the output of the services, and stops them at an interrupt.

@@ -146,6 +146,9 @@ pub(super) fn flags(options: &Options) -> Vec<std::ffi::OsString> {
     if options.witness {
         args.push("--witness=true".into());
     }
+    if options.allow_reboot {
+        args.push("--allow-reboot=true".into());
+    }
     if !options.mdns {
         args.push("--mdns=false".into());
     }

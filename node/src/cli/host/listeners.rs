@@ -1,4 +1,5 @@
-//! Applies the listeners and release keys of `up` to a running agent, by restarting it. Its tasks keep running.
+//! Applies the listeners, release keys and `--allow-reboot` of `up` to a running agent, by restarting it.
+//! Its tasks keep running.
 //!
 //! Invariant: if the agent cannot start with the new settings, it starts with the previous ones.
 
@@ -29,7 +30,10 @@ pub(super) fn apply(
 ) -> Result<bool, Failed> {
     let saved = Settings::load(&places.data)?;
     let wanted = given.clone().or(saved.clone());
-    if wanted.tcp == saved.tcp && wanted.release_keys == saved.release_keys {
+    if wanted.tcp == saved.tcp
+        && wanted.release_keys == saved.release_keys
+        && wanted.allow_reboot.unwrap_or(false) == saved.allow_reboot.unwrap_or(false)
+    {
         return Ok(false);
     }
     let is_service = service::check_supported(&places.data, &places.socket).is_ok()

@@ -50,6 +50,8 @@ pub(crate) struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) witness: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) allow_reboot: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mdns: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) image_rate: Option<u64>,
@@ -98,6 +100,7 @@ impl Settings {
             reserved_memory_bytes: self.reserved_memory_bytes.or(others.reserved_memory_bytes),
             trust_jobs: self.trust_jobs.or(others.trust_jobs),
             witness: self.witness.or(others.witness),
+            allow_reboot: self.allow_reboot.or(others.allow_reboot),
             release_keys: self.release_keys.or(others.release_keys),
             mdns: self.mdns.or(others.mdns),
             image_rate: self.image_rate.or(others.image_rate),
@@ -125,6 +128,7 @@ impl Settings {
             reserved_memory: self.reserved_memory_bytes,
             trust_jobs: self.trust_jobs.unwrap_or(false),
             witness: self.witness.unwrap_or(false),
+            allow_reboot: self.allow_reboot.unwrap_or(false),
             release_keys: self.release_keys.unwrap_or_default(),
             mdns: self.mdns.unwrap_or(true),
             // None and nothing at all are the same: no budget.

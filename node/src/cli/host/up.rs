@@ -76,6 +76,10 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "BOOL", env = "STARLING_WITNESS", num_args = 0..=1,
         require_equals = true, default_missing_value = "true", help_heading = "This host")]
     witness: Option<bool>,
+    /// Let `starling node reboot` reboot this host
+    #[arg(long, value_name = "BOOL", env = "STARLING_ALLOW_REBOOT", num_args = 0..=1,
+        require_equals = true, default_missing_value = "true", help_heading = "This host")]
+    allow_reboot: Option<bool>,
     /// Let `starling upgrade` install releases that this minisign public key has signed; repeat it for
     /// several keys, or give `none`
     #[arg(long, value_name = "KEY|FILE", value_parser = release_key, help_heading = "This host")]
@@ -197,6 +201,7 @@ impl HostArgs {
             reserved_memory_bytes: self.reserved_memory,
             trust_jobs: self.trust_jobs,
             witness: self.witness,
+            allow_reboot: self.allow_reboot,
             release_keys: (!self.release_key.is_empty())
                 .then(|| self.release_key.into_iter().filter(|key| key != "none").collect()),
             mdns: self.mdns,

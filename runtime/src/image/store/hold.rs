@@ -105,6 +105,15 @@ impl Images {
         self.held(images, layers)
     }
 
+    /// Keeps those of the layers that are here, for an image that is being fetched.
+    pub fn keep_layers(&self, wanted: &[Digest]) -> Held {
+        let mut state = self.0.state();
+        let layers = Vec::from_iter(wanted.iter().copied().filter(|id| state.sound(id).is_some()));
+        state.hold(&[], &layers);
+        drop(state);
+        self.held(Vec::new(), layers)
+    }
+
     fn held(&self, images: Vec<Digest>, layers: Vec<Digest>) -> Held {
         let paths = layers.iter().map(|layer| self.0.disk.tree(layer)).collect();
         Held { layers: paths, grip: Grip::counted(&self.0, images, layers) }

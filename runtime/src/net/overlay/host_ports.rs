@@ -70,6 +70,7 @@ impl HostPorts {
             let direct = match serving.collect::<Vec<_>>()[..] {
                 [only]
                     if only.is_direct
+                        && !plan.ingress.held.contains(&service.address)
                         && service.replicas.iter().all(|other| other.index == only.index) =>
                 {
                     task_at(only.address)

@@ -1,7 +1,8 @@
-//! The listeners of the HTTP proxy. Its threads exist only while the cluster has a route.
+//! The listeners of the HTTP proxy. Its threads start with the first route or held port.
 //!
 //! Invariant: connections, their buffers and their idle time are bounded, whatever a client does.
 
+mod hold;
 mod idle;
 mod limit;
 mod proxy;
@@ -22,19 +23,20 @@ use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use self::hold::HeldPorts;
 use self::idle::Idle;
 use self::limit::Slots;
 use self::proxy::{Client, Proxy};
 pub use self::routes::check_certificate;
 use self::routes::{Certificates, Routes};
 use super::handover::Sockets;
-use super::plan::Ingress;
+use super::plan::Plan;
 use super::pools::{Pools, Unreachable};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -65,6 +67,7 @@ pub(super) struct Listeners {
     slots: Slots,
     /// By port, and whether it speaks TLS.
     open: BTreeMap<(u16, bool), AbortHandle>,
+    held: HeldPorts,
 }
 
 impl Listeners {
@@ -77,21 +80,32 @@ impl Listeners {
             unreachable: watch::Sender::default(),
             slots,
             open: BTreeMap::new(),
+            held: HeldPorts::default(),
+        }
+    }
+
+    /// Call it before the packet rules stop leading to the replicas of a held service.
+    pub(super) fn hold(&mut self, plan: &Plan) {
+        self.held.update(plan, &Pools::default());
+        for port in self.held.unserved() {
+            // Its clients are then refused, as they are without a replica.
+            let _is_taken = self.runtime().and_then(|runtime| self.held.listen(port, &runtime));
         }
     }
 
     /// Requests in progress are not affected. Returns warnings.
     pub(super) fn update(
         &mut self,
-        ingress: &Ingress,
+        plan: &Plan,
         pools: &Pools,
         down: Unreachable,
         sockets: &mut Sockets,
     ) -> Vec<String> {
         self.unreachable.send_if_modified(|known| std::mem::replace(known, down) != *known);
-        let (routes, mut warnings) = Routes::new(ingress, pools, &self.routes.borrow());
+        let (routes, mut warnings) = Routes::new(&plan.ingress, pools, &self.routes.borrow());
         self.routes.send_replace(Arc::new(routes));
-        let wanted = ingress.listeners();
+        self.held.update(plan, pools);
+        let wanted = plan.ingress.listeners();
         for ((port, _), task) in self.open.extract_if(.., |key, _| !wanted.contains(key)) {
             task.abort();
             sockets.close(port);
@@ -108,6 +122,7 @@ impl Listeners {
 
     pub(super) fn stop_accepting(&mut self) {
         std::mem::take(&mut self.open).values().for_each(AbortHandle::abort);
+        self.held.stop_accepting();
         self.phase.send_replace(Phase::Draining);
     }
 
@@ -117,10 +132,10 @@ impl Listeners {
     }
 
     pub(super) fn has_connections(&self) -> bool {
-        !self.slots.is_empty()
+        !self.slots.is_empty() || self.held.has_connections()
     }
 
-    fn listen(&mut self, port: u16, is_tls: bool, sockets: &mut Sockets) -> io::Result<()> {
+    fn runtime(&mut self) -> io::Result<Handle> {
         let runtime = match &mut self.runtime {
             Some(runtime) => runtime,
             none => none.insert(
@@ -130,6 +145,11 @@ impl Listeners {
                     .build()?,
             ),
         };
+        Ok(runtime.handle().clone())
+    }
+
+    fn listen(&mut self, port: u16, is_tls: bool, sockets: &mut Sockets) -> io::Result<()> {
+        let runtime = self.runtime()?;
         let _entered = runtime.enter();
         let listener = sockets
             .tcp((Ipv6Addr::UNSPECIFIED, port).into())

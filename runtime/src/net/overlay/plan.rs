@@ -13,7 +13,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 9;
+const PROTOCOL: u32 = 10;
 
 /// Raise it when a daemon cannot use the interfaces and routes of an earlier one.
 const LAYOUT: u32 = 1;
@@ -109,6 +109,8 @@ pub struct Plan {
     pub floating: Vec<Floating>,
     pub is_metered: bool,
     pub filter: Filter,
+    /// Groups of services, by their addresses, whose replicas only the same group can reach.
+    pub sealed: Vec<BTreeSet<Ipv4Addr>>,
     /// The port of the host's 127.0.0.1 at which the agent serves the Kubernetes API.
     pub api_port: Option<u16>,
 }
@@ -254,6 +256,8 @@ pub struct Ingress {
     pub routes: Vec<HttpRoute>,
     /// The thumbprint of the ACME account, with which any node can answer a challenge.
     pub acme_thumbprint: Option<String>,
+    /// The addresses of the services whose clients wait, on routes and on ingress ports.
+    pub held: BTreeSet<Ipv4Addr>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,6 +70,8 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
         all.chain(&chain, None, rules);
         let bucket = buckets.entry(service.address.octets()[3] & BUCKET_MASK).or_default();
         bucket.push(any().for_address(Must::Be, service.address.into()).jump(&chain));
+        // Without a rule, a connection reaches the daemon.
+        let pool = if plan.ingress.held.contains(&service.address) { &[] } else { pool };
         for port in &service.ingress {
             let chain = format!("ingress-{}-{}", port.protocol, port.host_port);
             all.chain(&chain, None, choices(pool, Some(port.port)));
@@ -140,10 +142,13 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
     let opened = open_namespaces(all, plan);
     all.chain("networks", None, networks.values().map(shares).chain(opened).collect());
     all.chain("refuse", None, vec![any().reset(), any().reject()]);
+    let sealed = seal(all, plan);
+    all.chain("sealed", None, sealed);
     let forward = vec![
         any().known().accept(),
         from(TUNNEL).leaves_by(Must::Be, TUNNEL).accept(),
         any().invalid().drop(),
+        any().jump("sealed"),
         any().leaves_by(Must::Be, UPLINK).jump("refuse"),
         from(UPLINK).for_subnet(Must::Be, config.range).accept(),
         from(TUNNEL).in_set(Must::NotBe, Field::Source, TASKS).accept(),
@@ -151,6 +156,22 @@ fn isolate(all: &mut Ruleset, config: &Config, plan: &Plan, host: Ipv4Addr) {
         any().jump("refuse"),
     ];
     all.chain("forward", Some(("filter", Forward, FILTER)), forward);
+}
+
+/// A replica's own node enforces this, so it also holds against a node with an outdated plan.
+fn seal(all: &mut Ruleset, plan: &Plan) -> Vec<Expressions> {
+    let mut rules = Vec::new();
+    for (index, group) in plan.sealed.iter().enumerate() {
+        let services = plan.services.iter().filter(|service| group.contains(&service.address));
+        let addresses = services.flat_map(|service| &service.replicas).flat_map(|replica| {
+            replica.fixed.iter().filter_map(|range| range.address).chain([replica.address])
+        });
+        let set = format!("sealed-{index}");
+        all.set(&set, IPV4, 4).extend(addresses.map(|address| address.octets().to_vec()));
+        let inward = Rule::default().in_set(Must::Be, Field::Destination, &set);
+        rules.push(inward.in_set(Must::NotBe, Field::Source, &set).drop());
+    }
+    rules
 }
 
 /// The rule for connections across namespaces. For an isolated pod, [`restrict_ingress`] decides.

@@ -246,7 +246,7 @@ fn stage(directory: &OwnedFd, name: &str, edit: &Edit, mut content: impl Read) -
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut file =
             File::from(rustix::fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?);
-        io::copy(&mut content, &mut file)?;
+        crate::volume::holes::copy(&mut content, file.as_fd())?;
         file.set_modified(
             UNIX_EPOCH + Duration::from_secs(edit.version.modified.try_into().unwrap_or(0)),
         )?;

@@ -237,6 +237,11 @@ impl Scan {
         files.is_empty() && deleted.is_empty() && removed.is_empty() && held.is_empty()
     }
 
+    /// Whether the checkout has deleted a file since it was delivered.
+    pub fn removes_files(&self) -> bool {
+        !self.edits.removed.is_empty()
+    }
+
     /// The space that it needs in the volume.
     pub fn bytes(&self) -> u64 {
         self.edits

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use mirror::{Blocks as _, Export};
+use mirror::{Blocks, Export};
 
 use super::disk::{PAGE, SECTOR};
 use super::executor::Executor;
@@ -28,7 +28,26 @@ pub(super) struct Ledger {
     pub(super) violation: Option<String>,
 }
 
+/// What the sectors may have had at one moment.
+#[derive(Clone)]
+pub(super) struct Versions(BTreeMap<u64, Vec<u64>>);
+
 impl Ledger {
+    pub(super) fn versions(&self) -> Versions {
+        Versions(self.allowed.clone())
+    }
+
+    pub(super) fn allow(&mut self, Versions(earlier): Versions) {
+        for (sector, all) in &mut self.allowed {
+            all.extend(earlier.get(sector).map_or(&[0][..], Vec::as_slice));
+        }
+    }
+
+    /// From now on the volume must be as it was then.
+    pub(super) fn return_to(&mut self, Versions(earlier): Versions) {
+        self.allowed = earlier;
+    }
+
     /// Whether a write to it may have been in flight.
     pub(super) fn is_uncertain(&self, block: u64) -> bool {
         self.allowed.range(block * SECTORS..(block + 1) * SECTORS).any(|(_, all)| all.len() > 1)
@@ -41,6 +60,11 @@ pub(super) struct Application {
     pub(super) random: Executor,
     pub(super) area: Range<u64>,
     pub(super) seen: BTreeMap<u64, u64>,
+}
+
+pub(super) async fn read(device: &impl Blocks, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0xee; length as usize];
+    device.read(offset, &mut bytes).await.map(|()| bytes)
 }
 
 fn content(version: u64, sectors: u64) -> Vec<u8> {
@@ -107,10 +131,8 @@ impl Application {
     }
 
     async fn read(&mut self, blocks: Range<u64>) -> io::Result<()> {
-        let result = self
-            .export
-            .read(blocks.start * PAGE, ((blocks.end - blocks.start) * PAGE) as usize)
-            .await;
+        let result =
+            read(&*self.export, blocks.start * PAGE, (blocks.end - blocks.start) * PAGE).await;
         let ledger = &mut *locked(&self.ledger);
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
             ledger

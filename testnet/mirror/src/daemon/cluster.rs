@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::FutureExt as _;
 use mirror::host::FileSystem as _;
-use mirror::{Export, Goal, Node, Plan, Volume, VolumePlan, VolumeStatus};
+use mirror::{Export, Goal, Node, Plan, TiebreakerUse, Usage, Volume, VolumePlan, VolumeStatus};
 use mirror_core::Millis;
 
 use super::application::{AREAS, Application, Ledger};
@@ -16,6 +16,7 @@ use super::executor::Executor;
 use super::locked;
 use super::machine::{Daemons, Machine, node_id};
 use super::network::Network;
+use super::store::{self, Store};
 
 /// The volume that the application uses.
 pub(super) const VOLUME: u64 = 0;
@@ -36,7 +37,14 @@ pub(super) struct Cluster {
     pub(super) holders: Vec<usize>,
     pub(super) move_to: Option<usize>,
     pub(super) size: u64,
+    /// Set once the volume is elastic.
+    pub(super) needed: Option<u64>,
+    /// Whether the agent leaves the volume unmounted.
+    pub(super) is_offline: bool,
     pub(super) min_copies: u8,
+    pub(super) has_tiebreaker: bool,
+    pub(super) removed: Option<usize>,
+    pub(super) store: Arc<Mutex<Store>>,
     pub(super) exports: BTreeMap<usize, Arc<Export>>,
     volumes: BTreeSet<u64>,
     daemons: Daemons,
@@ -62,7 +70,12 @@ impl Cluster {
             holders,
             move_to,
             size,
+            needed: None,
+            is_offline: false,
             min_copies: 1,
+            has_tiebreaker: false,
+            removed: None,
+            store: Arc::default(),
             exports,
             volumes,
             daemons,
@@ -86,6 +99,7 @@ impl Cluster {
             disk: Arc::clone(&self.disks[index]),
             network: Arc::clone(&self.network),
             daemons: Arc::clone(&self.daemons),
+            store: Arc::clone(&self.store),
         })
     }
 
@@ -110,6 +124,14 @@ impl Cluster {
             let machine = self.machine(host);
             (machine.process, Node::start(machine, node_id(host), PathBuf::new()))
         });
+    }
+
+    /// Runs a task in a host's daemon.
+    pub(super) fn spawn_in(&self, host: usize, task: futures::future::BoxFuture<'static, ()>) {
+        let process = locked(&self.daemons).get(&host).map(|(process, _)| *process);
+        if let Some(process) = process {
+            self.executor.spawn(process, task);
+        }
     }
 
     /// The page cache survives.
@@ -160,6 +182,11 @@ impl Cluster {
             primary: node_id(successor.unwrap_or(host)),
             holders: self.holders.iter().copied().map(node_id).collect(),
             voters: (0..3).filter(|_| self.disks.len() >= 3).map(node_id).collect(),
+            tiebreaker: if self.has_tiebreaker {
+                TiebreakerUse::Wanted
+            } else {
+                TiebreakerUse::Unused
+            },
             min_copies: self.min_copies,
         };
         let plan_of = |id: &u64| {
@@ -170,6 +197,8 @@ impl Cluster {
                     size: self.size,
                     goal: record.map(|record| (record.term(), goal.clone())),
                     tasks: Default::default(),
+                    usage: self.needed.map(|needed| Usage { needed, ..Usage::default() }),
+                    device: None,
                 },
             )
         };
@@ -178,10 +207,12 @@ impl Cluster {
         let plan = Plan {
             members,
             volumes: self.volumes.iter().map(plan_of).collect(),
+            tiebreaker: self.has_tiebreaker.then(store::settings),
+            removed: self.removed.map(node_id).into_iter().collect(),
             ..Plan::default()
         };
         let _still_opening = node.apply(&plan, &self.volumes).now_or_never();
-        if status.may_serve && !status.is_exported && successor.is_none() {
+        if status.may_serve && !status.is_exported && successor.is_none() && !self.is_offline {
             tracing::info!(host, "export");
             let export = Arc::new(Export::begin(self.volume(host).ok()?).ok()?);
             for area in AREAS {
@@ -258,6 +289,8 @@ impl Cluster {
                 && if self.holders.contains(&host) { is_ready } else { status.size.is_none() }
         };
         self.move_to.is_none_or(|host| host == primary)
+            && own.record.as_ref().and_then(mirror::Record::voting_tiebreaker).is_some()
+                == self.has_tiebreaker
             && own.links.len() + 1 == self.holders.len()
             && own.links.values().all(|link| link.is_current && !link.is_verifying)
             && self.hosts().into_iter().all(agrees)

@@ -108,6 +108,8 @@ pub(super) enum Condition {
     Healthy,
     /// Some requests wait half a minute behind those of other programs.
     Slow,
+    /// Every request takes a tenth of a second.
+    Worn,
     Hung,
     Full,
     /// A sync fails, and loses what it should have written.
@@ -119,6 +121,8 @@ pub(super) struct Disk {
     pub(super) files: Files,
     pub(super) condition: Condition,
     pub(super) bytes_read: u64,
+    /// While it is full, the pages that a truncation has freed.
+    pub(super) freed: u64,
 }
 
 pub(super) struct File {
@@ -161,6 +165,8 @@ impl host::File for File {
         let is_deleted = !locked(&self.disk).files.names.values().any(|id| *id == self.id);
         Ok(Metadata {
             length: self.with(|inode, _| inode.length),
+            allocated: self
+                .with(|inode, _| inode.reserved.end.max(inode.pages.len() as u64 * PAGE)),
             fingerprint: self.id,
             is_deleted,
         })
@@ -186,14 +192,16 @@ impl host::File for File {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.with(|inode, condition| {
+        let mut freed = locked(&self.disk).freed;
+        let result = self.with(|inode, condition| {
             for number in pages_of(offset, bytes.len()) {
                 let [to, from] = overlap(number, offset, bytes.len());
                 let has_space =
                     inode.reserved.contains(&(number * PAGE)) || inode.pages.contains_key(&number);
                 if condition == Condition::Full && !has_space {
-                    return Err(io::ErrorKind::StorageFull.into());
-                } else if to.len() < ZEROS.len() && inode.unreadable.contains(&number) {
+                    freed = freed.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
+                }
+                if to.len() < ZEROS.len() && inode.unreadable.contains(&number) {
                     return Err(device_error());
                 }
                 inode.length = inode.length.max(offset + from.end as u64);
@@ -202,12 +210,18 @@ impl host::File for File {
                 inode.set(number, Some(page.into()));
             }
             Ok(())
-        })
+        });
+        locked(&self.disk).freed = freed;
+        result
     }
 
-    fn write_through(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let pages = pages_of(offset, bytes.len()).map(|page| (self.id, page));
-        self.write(offset, bytes).map(|()| locked(&self.disk).files.written_through.extend(pages))
+    fn write_back(&self) -> io::Result<()> {
+        let pages = self.with(|inode, _| Vec::from_iter(inode.history.keys().copied()));
+        locked(&self.disk)
+            .files
+            .written_through
+            .extend(pages.into_iter().map(|page| (self.id, page)));
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -227,7 +241,12 @@ impl host::File for File {
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        self.with(|inode, _| inode.length = length);
+        let freed = self.with(|inode, condition| {
+            let end = inode.reserved.end;
+            (inode.length, inode.reserved.end) = (length, end.min(length));
+            if condition == Condition::Full { end.saturating_sub(length) / PAGE } else { 0 }
+        });
+        locked(&self.disk).freed += freed;
         self.zero(length.next_multiple_of(PAGE)..u64::MAX)
     }
 
@@ -236,7 +255,9 @@ impl host::File for File {
             if condition == Condition::Full && range != inode.reserved {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            inode.reserved = range;
+            let start =
+                if range.start == inode.reserved.end { inode.reserved.start } else { range.start };
+            inode.reserved = start..range.end;
             Ok(())
         })
     }
@@ -249,6 +270,11 @@ impl host::File for File {
             }
         });
         Ok(())
+    }
+
+    fn punch(&self, range: Range<u64>) -> io::Result<()> {
+        self.with(|inode, _| inode.reserved = 0..0);
+        self.zero(range)
     }
 
     /// Damage shows at once here, as if nothing were cached.

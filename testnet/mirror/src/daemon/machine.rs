@@ -9,13 +9,15 @@ use std::sync::{Arc, Mutex};
 use futures::future::BoxFuture;
 use gossip_core::id::NodeId;
 use mirror::Node;
-use mirror::host::{self, Channel, FileSystem, Host};
+use mirror::host::{self, Channel, DiskSpace, FileSystem, Host};
+use mirror::tiebreaker::Address;
 use mirror_core::Millis;
 
 use super::disk::{Condition, Disk, File};
 use super::executor::{Executor, Process};
 use super::locked;
 use super::network::{self, Network};
+use super::store::{Connection, Store};
 
 pub(super) type Daemons = Arc<Mutex<BTreeMap<usize, (Process, Arc<Node>)>>>;
 
@@ -32,6 +34,7 @@ pub(super) struct Machine {
     pub(super) disk: Arc<Mutex<Disk>>,
     pub(super) network: Arc<Mutex<Network>>,
     pub(super) daemons: Daemons,
+    pub(super) store: Arc<Mutex<Store>>,
 }
 
 impl Machine {
@@ -79,6 +82,11 @@ impl Host for Machine {
             Ok(own)
         })
     }
+
+    fn open_store(&self, _: &Address) -> Box<dyn host::Objects> {
+        let (store, executor) = (Arc::clone(&self.store), self.executor.clone());
+        Box::new(Connection { host: self.index, store, executor })
+    }
 }
 
 impl FileSystem for Machine {
@@ -88,7 +96,7 @@ impl FileSystem for Machine {
             while self.is(Condition::Hung) || (self.is(Condition::Slow) && self.now() < until) {
                 self.sleep(100).await;
             }
-            self.sleep(self.executor.below(2)).await;
+            self.sleep(if self.is(Condition::Worn) { 100 } else { self.executor.below(2) }).await;
         })
     }
 
@@ -96,8 +104,8 @@ impl FileSystem for Machine {
         Some(if self.is(Condition::Hung) { 0 } else { self.now() })
     }
 
-    fn free_bytes(&self) -> io::Result<u64> {
-        Ok(if self.is(Condition::Full) { 0 } else { 1 << 50 })
+    fn space(&self) -> io::Result<DiskSpace> {
+        Ok(DiskSpace { total: 0, free: if self.is(Condition::Full) { 0 } else { 1 << 50 } })
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn host::File>> {

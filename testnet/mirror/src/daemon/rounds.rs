@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::application::AREAS;
+use super::checkpoints;
 use super::cluster::{Cluster, Outcome, VOLUME, path};
 use super::disk::{Condition, Files, PAGE};
 use super::executor::Executor;
@@ -14,7 +15,7 @@ const ROUNDS: u32 = 3;
 const GROWTH: u64 = 2 << 20;
 
 /// Takes away the evidence on which a fix rests, so that the daemon behaves as before that fix.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Mutation {
     /// No copy has checksums after a restart, so a resync compares the content and trusts the primary.
     pub(super) lacks_checksums: bool,
@@ -56,16 +57,21 @@ struct Run {
 
 /// Returns the number of acknowledged flushes.
 pub(super) fn run(random: Executor, mutation: Mutation) -> Outcome<u64> {
-    let (hosts, copies) = random.pick(&[(2, 2), (3, 2), (3, 2), (3, 3)]);
+    let (hosts, copies) = random.pick(&[(2, 2), (2, 2), (3, 2), (3, 2), (3, 3)]);
     let mut cluster = Cluster::new(random.clone(), hosts, copies, 2 * GROWTH);
     cluster.min_copies = random.pick(&[1, 1, 1, 2]);
-    tracing::info!(hosts, copies, cluster.min_copies);
+    cluster.needed = random.one_in(2).then_some(GROWTH);
+    cluster.has_tiebreaker = hosts == 2 && !random.one_in(4);
+    tracing::info!(hosts, copies, cluster.min_copies, cluster.needed, cluster.has_tiebreaker);
     cluster.create_volume(VOLUME, 0)?;
     cluster.recover()?;
     let mut run = Run { cluster, random, mutation, snapshots: BTreeMap::new() };
     for _ in 0..ROUNDS {
         let host = run.any_host();
         run.snapshots.insert(host, run.cluster.disk(host).files.clone());
+        let saved = (mutation == Mutation::default() && run.random.one_in(2))
+            .then(|| checkpoints::cut(&mut run.cluster))
+            .transpose()?;
         match run.random.below(7) {
             // Only about one hidden revert in eighty leaves the copies different.
             _ if mutation.hides_reverts => run.revert()?,
@@ -74,6 +80,9 @@ pub(super) fn run(random: Executor, mutation: Mutation) -> Outcome<u64> {
             _ => run.revert()?,
         }
         run.cluster.audit()?;
+        if let Some(saved) = saved {
+            run.roll_back(saved)?;
+        }
     }
     let commits = locked(&run.cluster.ledger).commits;
     Ok(commits)
@@ -101,14 +110,24 @@ impl Run {
         self.cluster.hosts().into_iter().for_each(|host| self.cluster.cut_power(host));
     }
 
+    /// After a blackout, a pair with a tie-breaker needs an operator if a node has also lost its vote.
+    fn cuts_site_too(&self, one_in: u64) -> bool {
+        self.random.one_in(one_in) && !self.cluster.has_tiebreaker
+    }
+
     fn storm(&mut self) -> Outcome {
+        let snapshot = locked(&self.cluster.store).objects.clone();
         for _ in 0..2 + self.random.below(10) {
             self.wait()?;
             self.disturb();
+            if self.cluster.has_tiebreaker && self.random.one_in(3) {
+                self.disturb_store(&snapshot)?;
+            }
         }
         self.wait()?;
         tracing::info!("the faults end");
         locked(&self.cluster.network).cut.clear();
+        locked(&self.cluster.store).cut.clear();
         self.cluster.disks.iter().for_each(|disk| locked(disk).condition = Condition::Healthy);
         self.cluster.recover()?;
         self.cluster.move_to = None;
@@ -123,7 +142,7 @@ impl Run {
     fn disturb(&mut self) {
         use Condition::{FailsSyncs, Full, Healthy, Hung, Slow};
         let (host, other, hosts) = (self.any_host(), self.any_host(), self.cluster.hosts());
-        match self.random.below(12) {
+        match self.random.below(13) {
             0..3 => self.cluster.cut_power(host),
             3 => self.cut_site(),
             4 => self.cluster.kill(host),
@@ -135,7 +154,8 @@ impl Run {
             7..10 => {
                 let condition = self.random.pick(&[Healthy, Slow, Hung, Full, FailsSyncs]);
                 tracing::info!(host, ?condition, "disk");
-                self.cluster.disk(host).condition = condition;
+                let mut disk = self.cluster.disk(host);
+                (disk.condition, disk.freed) = (condition, 0);
             }
             10 => {
                 tracing::info!(host, "move");
@@ -143,6 +163,7 @@ impl Run {
                     (host..host + self.cluster.holders.len()).map(|next| next % hosts.len());
                 (self.cluster.holders, self.cluster.move_to) = (holders.collect(), Some(host));
             }
+            11 => self.cluster.needed = Some(self.random.below(64) * GROWTH),
             _ => self.cluster.size += GROWTH,
         }
         hosts
@@ -151,10 +172,48 @@ impl Run {
             .for_each(|host| self.cluster.boot(host));
     }
 
+    fn disturb_store(&mut self, snapshot: &BTreeMap<String, Vec<u8>>) -> Outcome {
+        let (store, host, kind) =
+            (self.cluster.store.clone(), self.any_host(), self.random.below(4));
+        tracing::info!(host, kind, "tie-breaker");
+        match kind {
+            0 => locked(&store).objects.clear(),
+            1 => {
+                let before = std::mem::replace(&mut locked(&store).cut, [0, 1].into());
+                self.cluster.run(mirror_core::TRUST_FOR)?;
+                let mut store = locked(&store);
+                (store.objects, store.cut) = (snapshot.clone(), before);
+            }
+            _ => {
+                let cut = &mut locked(&store).cut;
+                _ = cut.remove(&host) || cut.insert(host);
+            }
+        }
+        Ok(())
+    }
+
+    /// A checkpoint may be lost with its disk or its space, but it is never wrong.
+    fn roll_back(&mut self, saved: checkpoints::Saved) -> Outcome {
+        checkpoints::unmount(&mut self.cluster)?;
+        let is_interrupted = self.random.one_in(2)
+            && self.cluster.holders.iter().all(|host| saved.is_on(&self.cluster, *host));
+        if is_interrupted {
+            saved.begin_rollback(&self.cluster)?;
+            self.cluster.run(self.random.below(self.random.pick(&[30, 300, 1500])))?;
+            match self.random.one_in(2) {
+                true => self.cut_site(),
+                false => self.cluster.cut_power(self.any_host()),
+            }
+            self.cluster.run(self.random.below(15_000))?;
+        }
+        saved.finish_rollback(&mut self.cluster, is_interrupted)?;
+        self.cluster.audit()
+    }
+
     /// Damages different blocks of the images, or a file that describes one.
     fn damage(&mut self) -> Outcome {
         self.wait()?;
-        let is_off = self.random.one_in(2);
+        let is_off = self.cuts_site_too(2);
         if is_off {
             self.cut_site();
         }
@@ -194,7 +253,8 @@ impl Run {
     /// Reverts or replaces one disk. A sole voter's needs an operator, so it is left out.
     fn revert(&mut self) -> Outcome {
         let (host, primary) = (self.any_host(), self.cluster.primary()?);
-        if host == primary && (self.cluster.disks.len() < 3 || self.mutation.hides_reverts) {
+        let is_sole_voter = self.cluster.disks.len() < 3 && !self.cluster.has_tiebreaker;
+        if host == primary && (is_sole_voter || self.mutation.hides_reverts) {
             return Ok(());
         }
         let recent = self.cluster.disk(host).files.clone();
@@ -202,7 +262,7 @@ impl Run {
         let choice = self.random.below(5) as usize;
         let mut snapshot = [&Files::default(), older, older, &recent, &recent][choice].clone();
         self.wait()?;
-        if self.random.one_in(3) {
+        if self.cuts_site_too(3) {
             self.cut_site();
         }
         self.cluster.cut_power(host);

@@ -4,8 +4,9 @@ import json
 from abc import abstractmethod
 from typing import Any
 
+from ...common import Failure
 from ..model import Violation, Volume
-from ..store import ANONYMOUS, NAMED, SECRET, SHIPPED, Replica
+from ..store import ANONYMOUS, NAMED, RECORDS, SECRET, SHIPPED, Replica
 from ..workload import State, Workload
 
 SEEDED = "/seeded"
@@ -147,6 +148,23 @@ class StarlingCompose(Project):
         """Deploy the checkout over whatever another source has released."""
         self.compose("up", "-d", "--force", *self.up_flags)
         self.up_flags = []
+
+    def try_bad_update(self) -> None:
+        """A guarded release deletes the records and crashes. It is not a replica for the checks."""
+        document = self.document()
+        script = f"rm {NAMED}/{RECORDS}; sync -f {NAMED}; exit 1"
+        document["services"]["db"] |= {"command": ["sh", "-c", script], "restart": "no"}
+        self.file.write_text(json.dumps(document))
+        try:
+            self.compose("up", "-d", "--guard")
+        except Failure:
+            self.up_flags = ["--no-guard", "--force"]
+            self.create()
+        else:
+            raise Violation(f"the bad release of {self.name} has passed its trial")
+
+    def roll_back_with_data(self) -> None:
+        self.compose("rollback", "--with-data", "--yes")
 
     def restart(self) -> None:
         self.compose("restart")

@@ -13,6 +13,8 @@ T = TypeVar("T")
 BACKUPS = "backups"
 # The group of the commands that are typed on the wrong node or in the wrong directory.
 MISTAKES = "mistakes"
+# The group of the operations that return to a checkpoint.
+CHECKPOINTS = "checkpoints"
 
 
 class NotApplicable(Exception):

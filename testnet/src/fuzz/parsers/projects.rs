@@ -67,7 +67,7 @@ pub(in crate::fuzz) fn text(text: &str) -> Result<Fate, String> {
         Repository { location: text.to_owned(), password: "x".to_owned(), ..Repository::default() }
             .backend()
             .ok();
-    if let Some(Backend::Sftp(host)) = &backend {
+    if let Some(Backend::Sftp { destination: host, .. }) = &backend {
         ensure(
             !host.starts_with('-') && !host.contains([' ', '"', ',']),
             "a location adds arguments for ssh",

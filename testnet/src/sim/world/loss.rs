@@ -43,6 +43,7 @@ pub fn lose_host(
         })
     });
     let replication = Replication {
+        is_elastic: false,
         copies: 2,
         min_copies: 1,
         size: 1 << 30,

@@ -206,6 +206,17 @@ impl GroupSpec {
         self.named_node().or_else(|| self.path_pin())
     }
 
+    /// Whether it is pinned, or its clients reach it at an address of its own node.
+    pub fn depends_on_its_node(&self) -> bool {
+        let has_node_address = |task: &TaskSpec| match &task.run {
+            Program::Container(own) => {
+                !own.ports.is_empty() || own.network == crate::container::NetworkSpec::Host
+            }
+            _ => false,
+        };
+        self.pinned_node().is_some() || self.tasks.iter().any(has_node_address)
+    }
+
     /// Why this node runs it only with `--trust-jobs`.
     pub fn needs_trust(&self, node: &NodeId) -> Option<String> {
         let is_granted = self.host_grant.is_some_and(|grant| grant.node == *node);

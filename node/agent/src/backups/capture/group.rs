@@ -14,11 +14,12 @@ use runtime::volume::{Baseline, Placeholders, RootMetadata};
 use super::staging::{Original, Staging};
 use super::{Capture, writers};
 use crate::backups::manifest::{Content, Source};
-use crate::backups::restic::{Saved, path_of};
+use crate::backups::restic::Saved;
 use crate::backups::{blocking, failed};
 use crate::error::ServiceError;
 use crate::host::paths::Location;
 use crate::volumes::directories;
+use runtime::ssh::path_of;
 
 /// An estimate counts the files that change in this time.
 const SAMPLE_FOR: Duration = Duration::from_secs(2);

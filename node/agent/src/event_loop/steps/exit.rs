@@ -3,43 +3,49 @@
 use std::time::{Duration, Instant};
 
 use gossip::Room;
-use starling_core::allocation::Allocation;
 use starling_core::effect::Input;
-use tokio::sync::oneshot;
 
 use super::shutdown::Shutdown;
 use super::{Ended, Running};
-use crate::store::How;
+use crate::maintenance::running_peers;
+use crate::store::{Exited, How};
+use crate::tasks::stop_order::longest_stop;
 use crate::volumes::mirrors;
 
 /// How long tasks get to end when the agent goes down with them, beyond the longest of their graces.
 const DRAIN_FOR: Duration = Duration::from_secs(30);
 
+/// How long the node that stops a cluster waits for the others.
+const CLUSTER_STOPS_WITHIN: Duration = Duration::from_secs(300);
+
 /// How long open requests get to end when the agent goes down.
 const CLOSE_FOR: Duration = Duration::from_secs(2);
 
 impl Running {
-    pub(super) fn go_down(&mut self, how: How, done: oneshot::Sender<()>) -> Vec<Input> {
+    pub(super) fn go_down(&mut self, how: How, done: Exited) -> Vec<Input> {
         if self.down.is_some() {
             self.then = Ended::Down;
         }
-        if let Some((going, _, _)) = &self.down
-            && *going == How::TasksStop
+        if let Some((going, _, _)) = &mut self.down
+            && *going != How::TasksStay
         {
+            *going = if how == How::ClusterStops { how } else { *going };
             // A repeated request is answered when the drain ends.
             self.down_too.push(done);
             return Vec::new();
         }
-        let graces = self.core.allocations().values().map(Allocation::whole_grace_ms);
-        let grace = graces.max().unwrap_or(0);
-        let limit = DRAIN_FOR + Duration::from_millis(grace);
-        let until = (how == How::TasksStop).then(|| Instant::now() + limit);
+        let limit = DRAIN_FOR + longest_stop(&self.core);
+        let until = match how {
+            How::TasksStay => None,
+            How::TasksStop => Some(Instant::now() + limit),
+            How::ClusterStops => Some(Instant::now() + limit.max(CLUSTER_STOPS_WITHIN)),
+        };
         if let Some((_, before, _)) = self.down.replace((how, done, until)) {
             self.down_too.push(before);
         }
         match how {
             How::TasksStay => vec![Input::Away],
-            How::TasksStop => {
+            How::TasksStop | How::ClusterStops => {
                 mirrors::shutdown::begin(&self.parts.volumes);
                 vec![Input::Drain]
             }
@@ -51,11 +57,13 @@ impl Running {
         let late = until.is_some_and(|until| until <= Instant::now());
         // What cannot be written is not waited for.
         let written = self.unsent.is_empty() || self.core.room() == Room::Nothing;
-        written && (*how == How::TasksStay || self.core.is_drained() || late)
+        let is_last = || *how != How::ClusterStops || running_peers(&self.core).is_empty();
+        written && (*how == How::TasksStay || (self.core.is_drained() && is_last()) || late)
     }
 
     /// Closes the listeners, and then the parts behind them.
     pub(super) async fn close(self, orderly: bool, shutdown: Option<Shutdown>) {
+        let running = running_peers(&self.core);
         let Self { gossip, runtime, parts, work, down, down_too, socket_path, questions, .. } =
             self;
         drop(questions);
@@ -64,7 +72,7 @@ impl Running {
             tracing::debug!(%error, "the socket was gone already");
         }
         drop(work);
-        let tasks_stay = shutdown.is_none() && !matches!(down, Some((How::TasksStop, ..)));
+        let tasks_stay = shutdown.is_none() && matches!(down, None | Some((How::TasksStay, ..)));
         if !tasks_stay {
             mirrors::shutdown::begin(&parts.volumes);
         }
@@ -86,7 +94,7 @@ impl Running {
         if let Some((_, done, _)) = down {
             for done in down_too.into_iter().chain([done]) {
                 // The client may have disconnected.
-                let _ = done.send(());
+                let _ = done.send(running.clone());
             }
         }
         runtime.shut_down().await;

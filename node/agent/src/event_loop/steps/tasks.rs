@@ -22,8 +22,8 @@ use super::{Done, Running};
 use crate::host::budget;
 use crate::host::launch::naming;
 use crate::network::{self, Leaving};
-use crate::tasks::machine;
 use crate::tasks::pod::probes::Prober;
+use crate::tasks::{machine, stop_order};
 
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;
@@ -136,7 +136,13 @@ impl Running {
         if let Some(task) = task {
             let hooks = of.and_then(|id| Prober::of(&self.core, &self.parts.agent, id, &task));
             let (runtime, overlay) = (self.runtime.clone(), self.parts.network.clone());
+            let own = of.and_then(|id| self.core.allocations().get(id));
+            let delay = own.map(|own| (own.id.clone(), stop_order::delay(&self.core, own)));
+            let agent = self.parts.agent.clone();
             self.work.spawn(async move {
+                if let Some((id, delay)) = delay.filter(|(_, delay)| !delay.is_zero()) {
+                    stop_order::await_dependents(&agent, id, delay).await;
+                }
                 network::withdraw(&overlay, Vec::from_iter(leaving)).await;
                 let grace = match hooks {
                     Some(hooks) => Box::pin(hooks.pre_stop(grace)).await,

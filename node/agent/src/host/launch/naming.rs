@@ -190,8 +190,11 @@ pub(crate) fn task_end(end: &End) -> TaskEnd {
 /// The unprivileged user of an allocation's process. Two allocations share one
 /// only by chance; files that one leaves behind are gone with its scratch directory.
 pub(crate) fn user(id: &AllocationId) -> User {
-    let span = u64::from(USERS.end - USERS.start);
-    let mixed = id.epoch.tender.wrapping_add(u64::from(id.slot.index)) % span;
+    user_of(id.epoch.tender.wrapping_add(u64::from(id.slot.index)))
+}
+
+pub(crate) fn user_of(number: u64) -> User {
+    let mixed = number % u64::from(USERS.end - USERS.start);
     let uid = USERS.start + u32::try_from(mixed).unwrap_or(0);
     User { uid, gid: uid }
 }

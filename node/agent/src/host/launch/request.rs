@@ -96,6 +96,34 @@ pub async fn preview(
     Some(of(&launch, here, name, image.unwrap_or(&unknown)).await)
 }
 
+/// A plain process that runs a command of this program as a user of its own. It uses the agent's proxy.
+pub(crate) fn helper(id: TaskId, command: &str, data: &std::path::Path) -> runtime::Launch {
+    const INHERITED: [&str; 8] = [
+        "HTTPS_PROXY",
+        "https_proxy",
+        "HTTP_PROXY",
+        "http_proxy",
+        "NO_PROXY",
+        "no_proxy",
+        "SSL_CERT_FILE",
+        "GIT_SSL_CAINFO",
+    ];
+    let mut request = runtime::Launch::new(id, ["/proc/self/exe", command]);
+    request.env.insert("PATH".to_owned(), PATH.to_owned());
+    request.env.extend(
+        INHERITED.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))),
+    );
+    let (data, mut process) =
+        (data.canonicalize().unwrap_or_else(|_| data.to_owned()), Process::default());
+    match rustix::process::geteuid().is_root() {
+        true => process.user = Some(naming::user_of(rand::random())),
+        false => process.hidden = vec![data.clone()],
+    }
+    request.place = Place::Process(process);
+    account::give(&mut request, &data);
+    request
+}
+
 /// Refuses of a job what no machine could run, before it is anybody's: by the field, in the
 /// words of whoever wrote it.
 pub fn vet(spec: &JobSpec) -> Result<(), Fault> {

@@ -89,7 +89,10 @@ impl ImageManager {
         query: Vec<(String, String)>,
         body: ByteStream,
     ) -> Result<ByteStream, RejectedUpload> {
-        if let Err(error) = principal.authorize_cluster(Role::Deployer, "import_image") {
+        // A job's files have no name, so their upload changes nothing that namespaces share.
+        let is_files = matches!(&query[..], [(key, value)] if key == "origin" && value == "needed");
+        let authorize = if is_files { Principal::authorize } else { Principal::authorize_cluster };
+        if let Err(error) = authorize(principal, Role::Deployer, "import_image") {
             return Err(refuse(self.clone(), body, error));
         }
         let manager = self.clone();

@@ -47,7 +47,10 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
     all.extend(crate::jobs::conflicts::conditions(reader));
     all.extend(crate::network::restrictions::conditions(reader));
     all.extend(crate::volumes::problems::conditions(core));
+    all.extend(crate::volumes::mirrors::tiebreaker::conditions(core));
+    all.extend(crate::maintenance::conditions(core, now.wall));
     all.extend(crate::projects::impact::conditions(reader));
+    all.extend(crate::projects::revisions::safeguards::conditions(reader));
     all.extend(crate::objects::commands::missing_objects(core));
     all.extend(crate::backups::status::conditions(core, now.wall));
     all.extend(crate::monitoring::alerts::undelivered(core));

@@ -285,7 +285,10 @@ async fn confirm(
         if own.term != term || voters.is_empty() {
             return Ok(false);
         }
-        let verdict = poll(agent, project, Round::new(own, voters.len()), voters).await;
+        let verdict = poll(agent, project, Round::new(own, voters.len()), voters.clone()).await;
+        if verdict.is_err() && majority::have_changed(agent, &project.volume(), &voters).await? {
+            continue;
+        }
         match verdict.map_err(|silent| majority::no_majority(agent, &project.volume(), &silent))? {
             Verdict::Confirmed => return Ok(true),
             Verdict::Replaced => return Ok(false),

@@ -80,3 +80,22 @@ pub(super) fn loses_any(member: &Member, request: &UpRequest) -> bool {
         && !released.is_empty()
         && wanted.any(|entrance| released.contains(&entrance))
 }
+
+/// The name of each ingress port for TCP and of each route, with the container's port.
+pub(super) fn targets(spec: &JobSpec) -> Vec<(String, u16)> {
+    let mut all = Vec::new();
+    for own in spec.groups.iter().filter_map(|group| group.networking()) {
+        let ports = own.ingress.iter().filter(|port| !port.udp);
+        all.extend(ports.map(|port| (format!("port {}", port.published), port.target)));
+        all.extend(
+            own.routes
+                .iter()
+                .map(|route| (format!("route {}{}", route.host, route.path), route.port)),
+        );
+    }
+    for task in spec.groups.iter().flat_map(|group| &group.tasks) {
+        let ports = task.ports().iter().filter(|port| !port.udp && port.host != 0);
+        all.extend(ports.map(|port| (format!("port {}", port.host), port.container)));
+    }
+    all
+}

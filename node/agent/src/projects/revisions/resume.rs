@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Purpose;
 use super::observed::Observed;
-use super::rollout::Run;
+use super::rollout::{Mode, Run};
 use crate::access::Principal;
 use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::objects::projects::sequencer::Sequencer;
@@ -54,6 +54,14 @@ struct Duty {
     is_dissolving: bool,
 }
 
+pub(in crate::projects) fn is_sequencer(reader: Reader<'_>, project: &ProjectName) -> bool {
+    let sequencer = Sequencer::of(reader, project);
+    match sequencer.is_lost {
+        true => sequencer.is_optional && reader.leads(&project.name),
+        false => sequencer.node == reader.core.me() && is_ordered(reader.core.state()),
+    }
+}
+
 impl Duty {
     /// `None` while this node may lack records of a member that has just returned.
     fn of(reader: Reader<'_>, project: &ProjectName) -> Option<Self> {
@@ -63,11 +71,7 @@ impl Duty {
         if others.any(|node| !core.is_lost(node) && core.is_behind(node, reader.now.moment)) {
             return None;
         }
-        let sequencer = Sequencer::of(reader, project);
-        let is_sequencer = match sequencer.is_lost {
-            true => sequencer.is_optional && reader.leads(&project.name),
-            false => sequencer.node == core.me() && is_ordered(core.state()),
-        };
+        let is_sequencer = is_sequencer(reader, project);
         let is_gone = |node| core.state().is_out(node) || core.is_lost(node);
         // Only the home can read the originals of a conversion.
         let waits_for_home = |rollout: &Rollout| {
@@ -216,6 +220,7 @@ impl Projects {
             return Ok(());
         }
         if !rollout.parts.is_empty()
+            && rollout.cutover.is_none()
             && let Err(error) = self.tree(&own, project).await
             && error.kind() != ErrorKind::NotFound
         {
@@ -260,6 +265,10 @@ impl Projects {
             makes: rollout.makes,
             applied,
             ack: Ack::default(),
+            mode: rollout
+                .cutover
+                .as_ref()
+                .map_or(Mode::Rolling, |_| Mode::Cutover { is_resumed: true }),
         };
         let mut events = self.roll_out(run, Vec::new());
         self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(async move {
@@ -284,9 +293,9 @@ impl Projects {
         record: &mut ProjectRecord,
         observed: &Observed,
     ) -> Result<(), ServiceError> {
-        let (Some(current), Some(home)) =
-            (self.definition(project, record).await?, record.home.clone())
-        else {
+        // A cutover starts all services itself, and none may start before that.
+        let home = record.home.clone().filter(|_| record.history.cutover().is_none());
+        let (Some(current), Some(home)) = (self.definition(project, record).await?, home) else {
             return Ok(());
         };
         let is_live = |name: &str| {
@@ -323,7 +332,9 @@ impl Projects {
         let current = self.definition(&project, &record).await?;
         conversion.request.prerequisites = current.map(|own| own.prerequisites).unwrap_or_default();
         conversion.request.profiles = record.profiles.clone();
-        self.commit(&conversion, (&Purpose::Up, None), Ack::default()).await.map(drop)
+        self.commit(&conversion, (&Purpose::Up, None), &Default::default(), Ack::default())
+            .await
+            .map(drop)
     }
 }
 

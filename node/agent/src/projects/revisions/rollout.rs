@@ -2,8 +2,9 @@
 //!
 //! Invariant: a client only follows. A failure ends only waits, so a replacement that has begun is completed.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,14 +14,15 @@ use starling_api::deploy::Done;
 use starling_api::file::project::{
     Action, ActionRequest, Condition, ProjectRecord, Replace, ServiceRequest, UpEvent, UpRequest,
 };
-use starling_api::file::revision::Rollout;
+use starling_api::file::revision::{Guard, Rollout};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::types::Complaint;
 use starling_core::effect::Ack;
-use tokio::sync::{SetOnce, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Notify, SetOnce, mpsc};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::trial::{Fault, summary};
 use crate::error::ServiceError;
 use crate::objects::projects::changed_before;
 use crate::projects::actions::{Cancel, Operator};
@@ -32,29 +34,44 @@ use crate::store::Retries;
 use crate::store::admission::Port;
 
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// How long the services of a cutover wait for each other, unless the request allows more.
+const CUTOVER_WAIT: Duration = Duration::from_secs(3600);
+const DELIVERED_WITHIN: Duration = Duration::from_secs(3600);
+/// Without a guard, the services that an update has replaced are watched for this long.
+const WATCHED_FOR: Duration = Duration::from_millis(500);
 const EVENTS_WAITING: usize = 64;
 
-/// The ids of the rollouts that this agent is applying.
+/// The ids of the rollouts that this agent is applying, each with the signal that its files have arrived.
 #[derive(Clone, Debug, Default)]
-pub(in crate::projects) struct Running(Arc<Mutex<BTreeSet<u32>>>);
+pub(in crate::projects) struct Running(Arc<Mutex<BTreeMap<u32, Arc<Notify>>>>);
 
 /// Keeps a rollout from being resumed, until it is dropped.
 pub(in crate::projects) struct Claim(Running, u32);
 
 impl Running {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<Notify>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(in crate::projects) fn has(&self, id: u32) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        self.all().contains_key(&id)
     }
 
     pub(in crate::projects) fn claim(&self, id: u32) -> Option<Claim> {
-        let is_free = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
-        is_free.then(|| Claim(self.clone(), id))
+        let mut all = self.all();
+        let Entry::Vacant(place) = all.entry(id) else { return None };
+        place.insert(Arc::default());
+        Some(Claim(self.clone(), id))
+    }
+
+    pub(in crate::projects) fn delivered(&self, id: u32) -> Option<Arc<Notify>> {
+        self.all().get(&id).cloned()
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        self.0.all().remove(&self.1);
     }
 }
 
@@ -68,20 +85,35 @@ pub(in crate::projects) struct Run {
     /// The services that an interrupted attempt has applied.
     pub(in crate::projects) applied: BTreeSet<String>,
     pub(in crate::projects) ack: Ack,
+    pub(in crate::projects) mode: Mode,
 }
 
-struct Applier<'a> {
-    projects: &'a Projects,
-    run: &'a Run,
+#[derive(Clone, Copy, Debug)]
+pub(in crate::projects) enum Mode {
+    Rolling,
+    /// With a trial that cannot be undone.
+    Watched(Guard),
+    Cutover {
+        is_resumed: bool,
+    },
+}
+
+pub(super) struct Applier<'a> {
+    pub(super) projects: &'a Projects,
+    pub(super) run: &'a Run,
     operator: Operator<'a>,
-    deadline: Instant,
+    /// How long services may wait, and until when once they have begun.
+    limit: Duration,
+    deadline: SetOnce<Instant>,
     events: mpsc::Sender<UpEvent>,
     /// Set at the first failure.
     failed: CancellationToken,
+    /// The first job that has not reached its condition.
+    culprit: SetOnce<JobId>,
     applied: BTreeMap<String, SetOnce<Applied>>,
 }
 
-struct Applied {
+pub(super) struct Applied {
     name: String,
     jobs: Vec<JobId>,
     is_changed: bool,
@@ -97,43 +129,33 @@ impl Projects {
         let UpRequest { wait_timeout_s, stop_timeout_s, .. } = run.conversion.request;
         let limit = wait_timeout_s
             .filter(|seconds| *seconds > 0)
-            .map_or(WAIT_MAX, |seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));
+            .map(|seconds| Duration::from_secs(seconds.into()).min(WAIT_MAX));
+        let limit = limit.unwrap_or(if matches!(run.mode, Mode::Cutover { .. }) {
+            CUTOVER_WAIT
+        } else {
+            WAIT_MAX
+        });
         let ((events, receiver), projects) = (mpsc::channel(EVENTS_WAITING), self.clone());
         let work = async move {
-            let services = run.conversion.request.services.clone();
-            let mut applier = Applier {
+            let services = run.conversion.request.services.keys();
+            let applier = Applier {
                 projects: &projects,
                 run: &run,
                 operator: projects.operator(&run.conversion.principal, stop_timeout_s),
-                deadline: Instant::now(),
+                limit,
+                deadline: SetOnce::new(),
                 events,
                 failed: CancellationToken::new(),
-                applied: services.keys().map(|name| (name.clone(), SetOnce::new())).collect(),
+                culprit: SetOnce::new(),
+                applied: services.map(|name| (name.clone(), SetOnce::new())).collect(),
             };
             for event in first {
                 applier.tell(event).await;
             }
-            let end = match Box::pin(applier.prepare()).await {
-                Ok(()) => {
-                    applier.deadline = Instant::now() + limit;
-                    applier.run(services).await
-                }
-                Err(error) => UpEvent::Failed { service: String::new(), error: error.complaint() },
+            let end = match run.mode {
+                Mode::Cutover { is_resumed } => Box::pin(applier.cut_over(is_resumed)).await,
+                _ => applier.end(Box::pin(applier.roll()).await.err()).await,
             };
-            let has_failed = matches!(end, UpEvent::Failed { .. });
-            let notice = match Box::pin(applier.finish(has_failed)).await {
-                Err(error)
-                    if has_failed
-                        && applier.wanted(|_| ()).await.is_ok_and(|own| own.is_some()) =>
-                {
-                    Some(format!(
-                        "the cluster goes on with this request later: {}",
-                        error.complaint().message
-                    ))
-                }
-                finished => finished.unwrap_or_else(|error| Some(error.one_line())),
-            };
-            applier.warn(Vec::from_iter(notice)).await;
             applier.tell(end).await;
         };
         self.agent.tasks.spawn(self.agent.stop.clone().run_until_cancelled_owned(work));
@@ -142,11 +164,106 @@ impl Projects {
 }
 
 impl Applier<'_> {
-    async fn tell(&self, event: UpEvent) {
-        let _client_left = self.events.send(event).await;
+    /// A client that does not read must not keep other clients waiting.
+    pub(super) async fn tell(&self, event: UpEvent) {
+        let is_new = matches!(
+            event,
+            UpEvent::Step { .. } | UpEvent::Rejected { .. } | UpEvent::Committed { .. }
+        );
+        if is_new && self.run.conversion.request.model.is_none() {
+            return;
+        }
+        match self.run.mode {
+            Mode::Cutover { .. } => _ = self.events.send_timeout(event, WATCHED_FOR).await,
+            _ => _ = self.events.send(event).await,
+        }
     }
 
-    async fn warn(&self, messages: Vec<String>) {
+    /// The jobs of the applied services that `is_meant` selects by their names, and by whether they have changed.
+    pub(super) fn jobs(&self, is_meant: impl Fn(&str, bool) -> bool) -> Vec<JobId> {
+        let all = self
+            .applied
+            .iter()
+            .filter_map(|(name, own)| own.get().filter(|own| is_meant(name, own.is_changed)));
+        all.flat_map(|own| own.jobs.clone()).collect()
+    }
+
+    pub(super) fn is_applied(&self) -> bool {
+        self.applied.values().all(SetOnce::initialized)
+    }
+
+    /// Without `is_ordered`, no service waits for its dependencies.
+    pub(super) async fn apply(&self, is_ordered: bool) -> Result<(), Fault> {
+        Box::pin(self.prepare()).await?;
+        let _first = self.deadline.set(Instant::now() + self.limit);
+        let mut services = self.run.conversion.request.services.clone();
+        services.values_mut().filter(|_| !is_ordered).for_each(|own| own.dependencies.clear());
+        self.run(services).await
+    }
+
+    async fn roll(&self) -> Result<(), Fault> {
+        let was_known =
+            |rollout: &Rollout| rollout.steps.values().any(|step| step.before.is_some());
+        let is_update = self.run.makes.is_some() && self.wanted(was_known).await? == Some(true);
+        self.apply(true).await?;
+        if let Mode::Watched(guard) = self.run.mode {
+            return self
+                .projects
+                .try_out((&self.jobs(|_, _| true), &BTreeSet::new()), guard, self)
+                .await;
+        }
+        let changed = self.jobs(|_, is_changed| is_changed);
+        let watch_for = if is_update && !changed.is_empty() { WATCHED_FOR } else { Duration::ZERO };
+        self.projects.check_started(&changed, watch_for).await
+    }
+
+    /// Records the result, and returns the last event.
+    pub(super) async fn end(&self, fault: Option<Fault>) -> UpEvent {
+        let notice = match Box::pin(self.finish(fault.as_ref())).await {
+            Err(error) if fault.is_some() && self.is_wanted().await => Some(format!(
+                "the cluster goes on with this request later: {}",
+                error.complaint().message
+            )),
+            finished => finished.unwrap_or_else(|error| Some(error.one_line())),
+        };
+        self.warn(Vec::from_iter(notice)).await;
+        fault.map_or(UpEvent::Done, |Fault { service, error, .. }| UpEvent::Failed {
+            service,
+            error: *error,
+        })
+    }
+
+    /// The caller delivers its edited files now, so that no checkpoint of the earlier revision has them.
+    async fn await_files(&self) -> Result<(), ServiceError> {
+        let Conversion { id, principal, project, request, .. } = &self.run.conversion;
+        if !request.has_files && self.wanted(|rollout| rollout.awaits_files).await? != Some(true) {
+            return Ok(());
+        }
+        let delivered = self.projects.running.delivered(*id).filter(|_| request.has_files);
+        self.tell(UpEvent::AwaitsFiles { id: *id }).await;
+        let is_delivered = match delivered {
+            Some(delivered) => tokio::select! {
+                biased;
+                () = delivered.notified() => true,
+                () = self.events.closed() => false,
+                () = sleep(DELIVERED_WITHIN) => false,
+            },
+            None => false,
+        };
+        if !is_delivered {
+            let complaint = Complaint::new("broken", "the edited files were not delivered");
+            return Err(ServiceError::conflict(
+                complaint.because("the command was interrupted").hint("run it again"),
+            ));
+        }
+        let note = |record: &mut ProjectRecord| {
+            let own = record.history.rollouts.iter_mut().filter(|rollout| rollout.id == *id);
+            own.for_each(|rollout| rollout.awaits_files = false);
+        };
+        self.projects.agent.change_project(principal, project, note).await
+    }
+
+    pub(super) async fn warn(&self, messages: Vec<String>) {
         for message in messages {
             self.tell(UpEvent::Warning { message }).await;
         }
@@ -155,6 +272,7 @@ impl Applier<'_> {
     /// Removes the orphans, stores the values, moves the data, and frees the ports that change hands.
     async fn prepare(&self) -> Result<(), ServiceError> {
         let conversion @ Conversion { principal, project, request, .. } = &self.run.conversion;
+        self.await_files().await?;
         let orphans = self.wanted(|rollout| rollout.orphans.clone()).await?.unwrap_or_default();
         if !orphans.is_empty() {
             let action = ActionRequest {
@@ -188,12 +306,19 @@ impl Applier<'_> {
     }
 
     /// Reads its rollout in the record. `None` if it has none, or has been cancelled.
-    async fn wanted<T>(&self, read: impl Fn(&Rollout) -> T) -> Result<Option<T>, ServiceError> {
+    pub(super) async fn wanted<T>(
+        &self,
+        read: impl Fn(&Rollout) -> T,
+    ) -> Result<Option<T>, ServiceError> {
         let Conversion { id, project, .. } = &self.run.conversion;
         let record = self.projects.agent.project(project).await?;
         let own =
             record.history.rollout(*id).filter(|own| own.node == self.projects.agent.facts.node);
         Ok(own.map(read))
+    }
+
+    pub(super) async fn is_wanted(&self) -> bool {
+        self.wanted(|_| ()).await.is_ok_and(|own| own.is_some())
     }
 
     /// Fails if a later command has changed or stopped the service.
@@ -206,7 +331,9 @@ impl Applier<'_> {
     }
 
     /// Records how it has ended. Returns a notice.
-    async fn finish(&self, has_failed: bool) -> Result<Option<String>, ServiceError> {
+    async fn finish(&self, fault: Option<&Fault>) -> Result<Option<String>, ServiceError> {
+        let has_failed = fault.is_some();
+        let on_trial = self.run.makes.filter(|_| matches!(self.run.mode, Mode::Watched(_)));
         let conversion @ Conversion { id, principal, project, request, .. } = &self.run.conversion;
         if self.run.claim.is_some() {
             let (seen, observed) = self.projects.observe(project).await?;
@@ -226,6 +353,9 @@ impl Applier<'_> {
                 {
                     history.set_failed(number, has_failed);
                 }
+                if let Some((number, fault)) = on_trial.zip(fault.filter(|own| own.job.is_some())) {
+                    history.reject(number, &summary(&fault.error));
+                }
                 if history.observed == seen.history.observed {
                     history.observed.retain(|key, _| !request.orphans.contains(key));
                     history.observed.extend(digests.clone());
@@ -237,16 +367,17 @@ impl Applier<'_> {
         Box::pin(conversion.finish(self.projects)).await
     }
 
-    async fn run(&self, services: BTreeMap<String, ServiceRequest>) -> UpEvent {
+    async fn run(&self, services: BTreeMap<String, ServiceRequest>) -> Result<(), Fault> {
         let one = async |(name, request): (String, ServiceRequest)| {
             let error = Box::pin(self.service(&name, request)).await.err()?;
             let error = self.check_wanted(&name).await.err().unwrap_or(error);
             let is_first = !self.failed.is_cancelled();
             self.failed.cancel();
-            is_first.then(|| UpEvent::Failed { service: name, error: error.complaint() })
+            let job = self.culprit.get().copied();
+            is_first.then(|| Fault { service: name, job, error: error.complaint().into() })
         };
         let failure = join_all(services.into_iter().map(one)).await.into_iter().flatten().next();
-        failure.unwrap_or(UpEvent::Done)
+        failure.map_or(Ok(()), Err)
     }
 
     async fn service(
@@ -370,7 +501,8 @@ impl Applier<'_> {
         let reached = async {
             let mut last = None;
             for job in &self.applied[service].wait().await.jobs {
-                last = Some(self.operator.wait(*job, condition).await?);
+                let reached = self.operator.wait(*job, condition).await;
+                last = Some(reached.inspect_err(|_| _ = self.culprit.set(*job))?);
             }
             Ok(last)
         };
@@ -379,7 +511,7 @@ impl Applier<'_> {
             Err(progress::failure(name, why.to_owned()))
         };
         tokio::select! {
-            reached = timeout_at(self.deadline, reached) => reached.unwrap_or_else(|_| gave_up("the time to wait is over")),
+            reached = timeout_at(*self.deadline.wait().await, reached) => reached.unwrap_or_else(|_| gave_up("the time to wait is over")),
             () = self.failed.cancelled() => gave_up("another service failed"),
         }
     }

@@ -3,6 +3,7 @@
 use gossip_core::id::NodeId;
 use starling_api::access::Role;
 use starling_api::deploy::{ApplyReport, ApplyRequest};
+use starling_api::file::project::follow::{Follow, FollowRequest};
 use starling_api::file::project::{
     ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
 };
@@ -17,6 +18,7 @@ use tokio::sync::mpsc;
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
 use crate::error::ServiceError;
+use crate::projects::revisions::follow;
 use crate::projects::revisions::resume;
 use crate::service::Service;
 use crate::volumes::subtrees::Operation;
@@ -75,6 +77,8 @@ impl Service {
         agent
             .tasks
             .spawn(stop().run_until_cancelled_owned(Box::pin(resume::run(projects.clone()))));
+        let sources = follow::run(projects.clone(), self.parts.launcher.clone());
+        agent.tasks.spawn(stop().run_until_cancelled_owned(Box::pin(sources)));
     }
 
     pub async fn project_history(
@@ -100,11 +104,42 @@ impl Service {
         &self,
         principal: &Principal,
         name: &str,
-        ack: Ack,
+        (ack, is_check): (Ack, bool),
         request: RollbackRequest,
     ) -> Result<mpsc::Receiver<UpEvent>, ServiceError> {
         principal.authorize(Role::Deployer, "roll_back_project")?;
-        Box::pin(self.parts.projects.roll_back(principal, name, ack, request)).await
+        Box::pin(self.parts.projects.roll_back(principal, name, (ack, is_check), request)).await
+    }
+
+    pub async fn confirm_delivery(
+        &self,
+        principal: &Principal,
+        name: &str,
+        rollout: u32,
+    ) -> Result<(), ServiceError> {
+        principal.authorize(Role::Deployer, "confirm_delivery")?;
+        self.parts.projects.confirm_delivery(principal, name, rollout).await
+    }
+
+    /// A repository needs an admin.
+    pub async fn follow_sources(
+        &self,
+        principal: &Principal,
+        name: &str,
+        request: FollowRequest,
+    ) -> Result<Follow, ServiceError> {
+        principal.authorize(Role::Deployer, "follow_sources")?;
+        Box::pin(self.parts.projects.follow(principal, name, request)).await
+    }
+
+    /// Returns what the project has followed.
+    pub async fn stop_following(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<Follow, ServiceError> {
+        principal.authorize(Role::Deployer, "stop_following")?;
+        Box::pin(self.parts.projects.stop_following(principal, name)).await
     }
 
     pub async fn impact(

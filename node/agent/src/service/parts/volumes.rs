@@ -1,7 +1,8 @@
 //! The roles that operations on volumes need.
 
 use starling_api::access::Role;
-use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
+use starling_api::volumes::checkpoints::{CheckpointList, CreateCheckpoint};
+use starling_api::volumes::replication::{PromoteQuery, RepairQuery, ReplicationRequest};
 use starling_api::volumes::{
     CopyQuery, CreateVolume, ExportVolumeQuery, ImportVolumeQuery, MoveVolume, PruneVolumesQuery,
     RemoveVolumeQuery, VolumeReport, VolumeView, VolumesQuery,
@@ -109,6 +110,60 @@ impl Service {
         principal.authorize(Role::Deployer, "verify_volume")?;
         self.parts.projects.check_not_moved(principal, name).await?;
         self.parts.volumes.verify_volume(principal, name).await
+    }
+
+    pub async fn repair_volume(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: RepairQuery,
+    ) -> Result<VolumeReport, ServiceError> {
+        principal.authorize(Role::Deployer, "repair_volume")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
+        self.parts.volumes.repair_volume(principal, name, query).await
+    }
+
+    pub async fn list_checkpoints(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<CheckpointList, ServiceError> {
+        principal.authorize(Role::Viewer, "list_checkpoints")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
+        self.parts.volumes.list_checkpoints(principal, name).await
+    }
+
+    pub async fn create_checkpoint(
+        &self,
+        principal: &Principal,
+        name: &str,
+        wanted: CreateCheckpoint,
+    ) -> Result<CheckpointList, ServiceError> {
+        principal.authorize(Role::Deployer, "create_checkpoint")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
+        self.parts.volumes.create_checkpoint(principal, name, wanted).await
+    }
+
+    pub async fn remove_checkpoint(
+        &self,
+        principal: &Principal,
+        name: &str,
+        checkpoint: &str,
+    ) -> Result<CheckpointList, ServiceError> {
+        principal.authorize(Role::Deployer, "remove_checkpoint")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
+        self.parts.volumes.remove_checkpoint(principal, name, checkpoint).await
+    }
+
+    pub async fn restore_checkpoint(
+        &self,
+        principal: &Principal,
+        name: &str,
+        checkpoint: &str,
+    ) -> Result<CheckpointList, ServiceError> {
+        principal.authorize(Role::Deployer, "restore_checkpoint")?;
+        self.parts.projects.check_not_moved(principal, name).await?;
+        self.parts.volumes.restore_checkpoint(principal, name, checkpoint).await
     }
 
     pub async fn abandon_volume(

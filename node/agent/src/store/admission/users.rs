@@ -15,6 +15,7 @@ use starling_api::frameworks::kubernetes::{Resource, applied, values_of};
 
 use super::needs::{self, Need, Port};
 use crate::store::Reader;
+use crate::store::layouts::ProjectName;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Activity {
@@ -64,7 +65,13 @@ pub(super) fn among<'a>(reader: Reader<'a>, jobs: &BTreeSet<JobId>) -> Vec<User<
             continue;
         };
         let claims = claims.remove(job).unwrap_or_default();
-        let activity = if !claims.is_empty() || (!intent.removed && !reader.core.is_over(job)) {
+        // A cutover keeps the ports of the services that it has stopped open.
+        let is_held = || {
+            let project = ProjectName::of_job(spec);
+            project.is_some_and(|project| project.record(reader).history.cutover().is_some())
+        };
+        let is_wanted = || !intent.removed && (!reader.core.is_over(job) || is_held());
+        let activity = if !claims.is_empty() || is_wanted() {
             Activity::Active
         } else if intent.removed || !reader.can_run_again(job, spec) {
             continue;

@@ -11,8 +11,11 @@ use mirror::{Client, VolumeStatus};
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
 use starling_core::Core;
+use starling_core::view::mirror_views::Addition;
 
+use super::admission::{self, Ticket};
 use super::convert::{self, Content};
+use super::{checkpoints, repair, spread};
 use crate::error::ServiceError;
 use crate::peer;
 use crate::volumes::fill::RESERVE_BYTES;
@@ -35,11 +38,30 @@ pub(crate) enum Call {
     },
     Discard(u64),
     Verify(u64),
+    Repair {
+        id: u64,
+        force: bool,
+    },
+    Checkpoints(u64, checkpoints::Request),
+    Admit(Ticket, Addition),
+    /// With whether the change was made.
+    Release(Ticket, bool),
+    /// Fails unless the node can connect to that one's daemon.
+    Reach(NodeId),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Primary(NodeId),
+    Notices(Vec<String>),
+    Checkpoints(Vec<mirror::CheckpointStatus>),
 }
 
 pub(super) fn cannot_replicate(why: impl std::fmt::Display) -> ServiceError {
     let complaint = Complaint::new("cannot_replicate", "cannot replicate the volume").because(why);
-    ServiceError::conflict(complaint.hint("each copy needs a reachable node with root, FUSE, loop devices and space for the whole size"))
+    ServiceError::conflict(complaint.hint(
+        "each copy needs a reachable node with root, FUSE, loop devices and enough disk space",
+    ))
 }
 
 pub(super) fn client(manager: &VolumeManager) -> Result<Client, ServiceError> {
@@ -50,7 +72,7 @@ pub(super) async fn call(
     manager: &VolumeManager,
     node: NodeId,
     call: Call,
-) -> Result<(), ServiceError> {
+) -> Result<Option<Reply>, ServiceError> {
     match node == manager.agent.facts.node {
         true => perform(manager, call).await,
         false => peer::lasting::call(&manager.agent, node, PATH, &call).await,
@@ -60,14 +82,27 @@ pub(super) async fn call(
 pub(crate) async fn called(
     State(manager): State<VolumeManager>,
     Json(call): Json<Call>,
-) -> Result<Json<()>, ServiceError> {
+) -> Result<Json<Option<Reply>>, ServiceError> {
     perform(&manager, call).await.map(Json)
 }
 
-async fn perform(manager: &VolumeManager, call: Call) -> Result<(), ServiceError> {
-    let client = client(manager)?;
-    match call {
+async fn perform(manager: &VolumeManager, call: Call) -> Result<Option<Reply>, ServiceError> {
+    let client = client(manager);
+    let result = match call {
+        Call::Admit(ticket, new) => {
+            return Ok(admission::decide(manager, ticket, new).await?.map(Reply::Primary));
+        }
+        Call::Release(ticket, is_done) => {
+            admission::release(manager, ticket, is_done).await;
+            Ok(())
+        }
+        Call::Repair { id, force } => {
+            return Ok(Some(Reply::Notices(repair::perform(manager, id, force).await?)));
+        }
+        Call::Checkpoints(id, request) => return checkpoints::perform(manager, id, request).await,
+        Call::Reach(node) => spread::reach(manager, node).await,
         Call::Probe(bytes) => {
+            client?;
             let is_witness =
                 |core: &Core, _| core.state().node(&core.me()).is_some_and(|card| card.witness);
             if bytes > 0 && manager.agent.store.look(is_witness).await? {
@@ -91,7 +126,7 @@ async fn perform(manager: &VolumeManager, call: Call) -> Result<(), ServiceError
         }
         Call::Dissolve(mirror) => Box::pin(convert::dissolve(manager, mirror)).await,
         Call::Promote { id, force } => {
-            let status = status(manager, id).await?;
+            let (client, status) = (client?, status(manager, id).await?);
             if !status.may_serve {
                 check_promotion(manager.agent.facts.node, &status, force)
                     .map_err(ServiceError::conflict)?;
@@ -99,8 +134,12 @@ async fn perform(manager: &VolumeManager, call: Call) -> Result<(), ServiceError
             }
             Ok(())
         }
-        Call::Discard(id) => on_disk(manager, move || client.discard(id).map(drop)).await,
+        Call::Discard(id) => {
+            let client = client?;
+            on_disk(manager, move || client.discard(id).map(drop)).await
+        }
         Call::Verify(id) => {
+            let client = client?;
             let links = on_disk(manager, move || client.verify(id))
                 .await?
                 .volumes
@@ -114,7 +153,8 @@ async fn perform(manager: &VolumeManager, call: Call) -> Result<(), ServiceError
                 .collect();
             await_verification(manager, id, &replicas).await
         }
-    }
+    };
+    result.map(|()| None)
 }
 
 async fn status(manager: &VolumeManager, id: u64) -> Result<VolumeStatus, ServiceError> {

@@ -11,9 +11,11 @@ use starling_api::volumes::{
     CopyRole, CopyView, MirrorState, RemoveVolumeQuery, VolumeReport, VolumeView,
 };
 use starling_core::Core;
+use starling_core::view::mirror_views::Addition;
 
+use super::admission::admit;
 use super::calls::{Call, call, cannot_replicate};
-use super::convert;
+use super::{Primary, convert, spread};
 use crate::access::Principal;
 use crate::error::{Gone, ServiceError};
 use crate::usage::{Ignoring, Item, Usage, confirm};
@@ -21,8 +23,6 @@ use crate::volumes::{Name, VolumeManager, summary};
 
 /// How long a command waits for the volume to become healthy. The work goes on afterwards.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(30);
-/// Each has threads, a loop device and a ping per second.
-const MIRRORS_MAX: usize = 64;
 
 fn state_of(copy: &CopyView) -> Option<MirrorState> {
     copy.mirror.as_ref().map(|mirror| mirror.state)
@@ -45,7 +45,7 @@ fn refused(message: &str, why: impl std::fmt::Display) -> ServiceError {
     )
 }
 
-fn primary(volume: &VolumeView) -> Result<NodeId, ServiceError> {
+pub(super) fn primary(volume: &VolumeView) -> Result<NodeId, ServiceError> {
     serving(volume).ok_or_else(|| refused("the volume is unavailable", problems(volume).join("; ")))
 }
 
@@ -64,6 +64,16 @@ fn check_none_diverged(volume: &VolumeView) -> Result<(), ServiceError> {
     })
 }
 
+fn holders(volume: &VolumeView) -> Vec<NodeId> {
+    let copies =
+        volume.copies.iter().filter(|copy| copy.state != CopyRole::Diverged && copy.reachable);
+    copies.map(|copy| copy.node_id).collect()
+}
+
+fn copy_size(volume: &VolumeView) -> u64 {
+    volume.replication.as_ref().map_or(0, |replication| replication.settings.size)
+}
+
 fn problems(volume: &VolumeView) -> Vec<String> {
     volume.replication.iter().flat_map(|replication| replication.problems.clone()).collect()
 }
@@ -78,7 +88,7 @@ impl VolumeManager {
             .await?)
     }
 
-    async fn replicated(
+    pub(super) async fn replicated(
         &self,
         principal: &Principal,
         text: &str,
@@ -99,8 +109,25 @@ impl VolumeManager {
     async fn probe(&self, node: NodeId, bytes: u64) -> Result<(), ServiceError> {
         match call(self, node, Call::Probe(bytes)).await {
             Err(error) => Err(self.refusal_of(node, error).await?),
-            Ok(()) => Ok(()),
+            Ok(_) => Ok(()),
         }
+    }
+
+    /// Fails unless each reachable copy's disk has this many more bytes.
+    pub(crate) async fn check_space(
+        &self,
+        volume: &VolumeView,
+        bytes: u64,
+    ) -> Result<(), ServiceError> {
+        for node in holders(volume) {
+            // A replica that has just been lost grows when it returns.
+            if let Err(error) = call(self, node, Call::Probe(bytes)).await
+                && error.code() == "cannot_replicate"
+            {
+                return Err(self.refusal_of(node, error).await?);
+            }
+        }
+        Ok(())
     }
 
     /// The nodes that have a copy or space for one. Fails if they are too few.
@@ -110,18 +137,9 @@ impl VolumeManager {
         holders: &[NodeId],
     ) -> Result<Vec<NodeId>, ServiceError> {
         let look = |core: &Core, _| {
-            (
-                core.state().mirrors().count(),
-                Vec::from_iter(core.state().nodes().map(|(node, card)| (*node, card.emptied))),
-            )
+            Vec::from_iter(core.state().nodes().map(|(node, card)| (*node, card.emptied)))
         };
-        let (count, mut nodes) = self.agent.store.look(look).await?;
-        if count >= MIRRORS_MAX && holders.is_empty() {
-            return Err(cannot_replicate(format!(
-                "a cluster has at most {MIRRORS_MAX} replicated volumes"
-            ))
-            .hint("remove one first"));
-        }
+        let mut nodes = self.agent.store.look(look).await?;
         nodes.retain(|(node, _)| !holders.contains(node));
         let (mut able, mut reasons) = (holders.to_vec(), Vec::new());
         let drained = nodes.extract_if(.., |(_, drain)| drain.is_some()).count();
@@ -141,18 +159,20 @@ impl VolumeManager {
             .ok_or_else(|| cannot_replicate(reasons.join("; ")))
     }
 
-    /// Creates a replicated volume, or converts a plain copy. Without a `node`, `preferred` gets it if it can.
+    /// Creates a replicated volume, or converts a plain copy.
     pub(in crate::volumes) async fn replicate(
         &self,
         name: &Name,
         wanted: Replication,
-        (node, preferred): (Option<NodeId>, NodeId),
+        primary: Primary,
         from: Option<u64>,
     ) -> Result<Vec<String>, ServiceError> {
         let able = self.able_nodes(wanted, &[]).await?;
-        let node = node
-            .or(able.iter().copied().min_by_key(|node| *node != preferred))
-            .unwrap_or(preferred);
+        let primaries = spread::candidates(self, primary, &able).await?;
+        let (namespace, own) = name.clone();
+        let mut admission =
+            admit(self, Addition { namespace, name: own, size: wanted.size, primaries }).await?;
+        let node = admission.primary.ok_or(Gone)?;
         self.probe(node, wanted.size).await?;
         // A plain volume is converted where it is.
         if from.is_none() && !able.contains(&node) {
@@ -160,9 +180,11 @@ impl VolumeManager {
                 .hint("choose another one, or run `starling node uncordon`"));
         }
         call(self, node, Call::Create(name.clone(), wanted, from)).await?;
+        admission.is_done = true;
         let voters = |core: &Core, _| {
             let nodes = core.state().nodes();
             nodes.filter(|(node, card)| card.mirror_port.is_some() && !core.is_lost(node)).count()
+                + usize::from(super::tiebreaker::is_working(core))
         };
         self.await_healthy(name, self.agent.store.look(voters).await? > 2).await
     }
@@ -193,7 +215,7 @@ impl VolumeManager {
         principal: &Principal,
         text: &str,
         mut request: ReplicationRequest,
-        home: NodeId,
+        primary: Primary,
     ) -> Result<(), ServiceError> {
         let name = self.changeable(principal, text).await?;
         if let Some(volume) = self.find_volume(&name).await? {
@@ -207,8 +229,7 @@ impl VolumeManager {
             }
             self.update_volume(principal, text, request).await?;
         } else if let Some(wanted) = request.over(None).map_err(ServiceError::invalid)? {
-            self.replicate(&self.new_name(principal, text).await?, wanted, (None, home), None)
-                .await?;
+            self.replicate(&self.new_name(principal, text).await?, wanted, primary, None).await?;
             self.changed(principal, "create_volume", &name);
         }
         Ok(())
@@ -245,7 +266,9 @@ impl VolumeManager {
                 self.replicate(
                     &name,
                     wanted,
-                    (copy.as_ref().map(|copy| copy.node_id), self.agent.facts.node),
+                    copy.as_ref().map_or(Primary::Preferably(self.agent.facts.node), |copy| {
+                        Primary::On(copy.node_id)
+                    }),
                     copy.as_ref().map(CopyView::key),
                 )
                 .await?
@@ -261,7 +284,10 @@ impl VolumeManager {
                 Vec::new()
             }
             _ => {
-                return Ok(VolumeReport { volumes: vec![volume.reference()], notices: Vec::new() });
+                let is_ignored = request.size.is_some() && old.is_some_and(|old| old.is_elastic);
+                let notice = "a project volume has no fixed size; it can use what its copies' disks have free";
+                let notices = Vec::from_iter(is_ignored.then(|| notice.to_owned()));
+                return Ok(VolumeReport { volumes: vec![volume.reference()], notices });
             }
         };
         Ok(VolumeReport { notices, ..self.changed(principal, "update_volume", &name) })
@@ -274,25 +300,23 @@ impl VolumeManager {
         mirror: Mirror,
         wanted: Replication,
     ) -> Result<Vec<String>, ServiceError> {
-        let holders =
-            volume.copies.iter().filter(|copy| copy.state != CopyRole::Diverged && copy.reachable);
-        let (holders, old) = (Vec::from_iter(holders.map(|copy| copy.node_id)), mirror.replication);
-        for node in holders.iter().filter(|_| wanted.size > old.size) {
-            // A replica that has just been lost grows when it returns.
-            if let Err(error) = call(self, *node, Call::Probe(wanted.size - old.size)).await
-                && error.code() == "cannot_replicate"
-            {
-                return Err(self.refusal_of(*node, error).await?);
-            }
+        let (old, mut admission) = (mirror.replication, None);
+        if wanted.size > old.size {
+            self.check_space(volume, wanted.size - old.size).await?;
+            let (namespace, name) = name.clone();
+            let addition = Addition { namespace, name, size: wanted.size, primaries: Vec::new() };
+            admission = Some(admit(self, addition).await?);
         }
         if wanted.copies > old.copies {
-            self.able_nodes(wanted, &holders).await?;
+            let size = if old.is_elastic { copy_size(volume) } else { wanted.size };
+            self.able_nodes(Replication { size, ..wanted }, &holders(volume)).await?;
         }
         convert::edit(self, mirror.id, move |_, mirror| {
-            mirror.replication =
-                Replication { size: wanted.size.max(mirror.replication.size), ..wanted }
+            let Replication { size, is_elastic, .. } = mirror.replication;
+            mirror.replication = Replication { size: wanted.size.max(size), is_elastic, ..wanted }
         })
         .await?;
+        admission.iter_mut().for_each(|admission| admission.is_done = true);
         if wanted.size > old.size || wanted.copies > old.copies {
             self.await_healthy(name, false).await
         } else {
@@ -316,7 +340,7 @@ impl VolumeManager {
                     ));
                 }
                 Some(_) => {}
-                None => self.probe(to, mirror.replication.size).await?,
+                None => self.probe(to, copy_size(volume)).await?,
             }
             if let Some(why) =
                 self.agent.store.look(move |core, _| core.mirror_obstacle(&mirror, &to)).await?
@@ -369,7 +393,7 @@ impl VolumeManager {
                 ))
                 .await;
             }
-            _ => call(self, node, Call::Promote { id: mirror.id, force: query.force }).await?,
+            _ => _ = call(self, node, Call::Promote { id: mirror.id, force: query.force }).await?,
         }
         let is_done = |volume: &VolumeView| {
             let must_wait =
@@ -457,7 +481,7 @@ impl VolumeManager {
         for copy in copies {
             match state_of(copy) {
                 Some(MirrorState::Diverged) if copy.key() == mirror.id => {
-                    call(self, copy.node_id, Call::Discard(mirror.id)).await?
+                    call(self, copy.node_id, Call::Discard(mirror.id)).await?;
                 }
                 Some(MirrorState::Diverged) => convert::delete(self, copy.key()).await?,
                 Some(_) => {

@@ -18,8 +18,10 @@ use starling_core::Core;
 use starling_core::effect::{Ack, VolumeChange};
 
 use super::calls::client;
+use super::elastic;
 use crate::error::{Gone, ServiceError};
 use crate::host::clock::wall_now;
+use crate::host::usage::Space;
 use crate::objects::values;
 use crate::store::Commit;
 use crate::volumes::fill::{self, Fill, RESERVE_BYTES};
@@ -47,23 +49,40 @@ pub(in crate::volumes) async fn build(
     let (store, id, me) = (client(manager)?.store, rand::random(), manager.agent.facts.node);
     let replaces = if let Content::Converted(copy) = content { Some(copy) } else { None };
     let replaced = if let Content::Replacing(old, _) = content { Some(old) } else { None };
+    let (own_name, wanted) = (name.clone(), replication);
+    let replication = match manager
+        .agent
+        .store
+        .look(move |core, _| wanted.is_elastic || elastic::applies_to(core, &own_name))
+        .await?
+    {
+        true => elastic::on_disk(
+            wanted,
+            store.space().map_err(|error| disk_error(manager, &error))?.total,
+        ),
+        false => wanted,
+    };
     let mirror =
         Mirror { id, namespace, name, replication, created: wall_now(), replaces, move_to: None };
+    let own = mirror.clone();
+    let allowed = manager.agent.store.look(move |core, _| core.mirror_allowance(&own)).await?;
+    let limit = replication.is_elastic.then(|| allowed.unwrap_or(u64::MAX));
     let (draft_lock, _source) = (
         manager.busy_copies.lock(id),
         replaces.or(replaced).map(|copy| manager.lock_copy(copy)).transpose()?,
     );
     let (drafts, mut commit) = (store.clone(), Commit::default());
     let prepared = async {
-        let draft = blocking(move || drafts.draft(id, replication.size)).await.map_err(
-            |error| match error.kind() {
-                std::io::ErrorKind::StorageFull => no_space(error),
-                _ => disk_error(manager, &error),
-            },
-        )?;
+        let draft =
+            blocking(move || drafts.draft(id, replication.size, limit)).await.map_err(|error| {
+                match error.kind() {
+                    std::io::ErrorKind::StorageFull => no_space(error),
+                    _ => disk_error(manager, &error),
+                }
+            })?;
         let is_full = || {
-            rustix::fs::statvfs(draft.root())
-                .is_ok_and(|disk| disk.f_bavail < disk.f_blocks / 20 || disk.f_favail == 0)
+            Space::under(&draft.root())
+                .is_some_and(|space| space.percent_used >= 95 || space.is_full())
         };
         write(manager, &draft, content).await.map_err(|error| {
             if is_full() { no_space("the files need a larger size") } else { error }
@@ -100,7 +119,7 @@ pub(in crate::volumes) async fn build(
     if let Err(error) = prepared.await {
         let _discarded_later = on_disk(manager, move || store.discard_draft(id)).await;
         if let Some(old) = replaced {
-            edit(manager, old, move |_, own| own.replication = replication).await?;
+            edit(manager, old, move |_, own| own.replication = wanted).await?;
         }
         if let Some(copy) = replaces.or(replaced) {
             change(manager, VolumeChange::Converting(copy, false)).await?;
@@ -119,7 +138,7 @@ pub(in crate::volumes) async fn build(
 fn no_space(why: impl ToString) -> ServiceError {
     ServiceError::conflict(
         Complaint::new("no_space", "the replicated volume does not fit")
-            .hint("choose another size, or free disk space"),
+            .hint("free disk space, or give a volume with a fixed size a larger one"),
     )
     .because(why)
 }

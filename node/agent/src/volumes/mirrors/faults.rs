@@ -32,12 +32,12 @@ impl Faults {
         self.0.get(node).map(|fault| fault.first_seen.elapsed()).unwrap_or_default()
     }
 
-    /// `is_working` is about the primary itself.
+    /// `unfit` are the nodes that do not work, although they may reply.
     pub(super) fn update(
         &mut self,
         placement: Option<&MirrorPlacement>,
         report: &MirrorCopy,
-        is_working: bool,
+        unfit: &BTreeSet<NodeId>,
         delay: impl Fn(&NodeId) -> Duration,
     ) {
         let (Some(wanted), now) = (placement, Instant::now()) else { return self.0.clear() };
@@ -48,10 +48,10 @@ impl Faults {
             fault.failed = fault.failed.or((now >= fault.first_seen + delay(node)).then_some(now));
         }
         self.0.retain(|node, fault| {
-            let works = match report.primary == Some(*node) {
-                true => is_working,
-                false => report.connected.contains(node) || report.syncing.contains_key(node),
-            };
+            let replies = report.primary == Some(*node)
+                || report.connected.contains(node)
+                || report.syncing.contains_key(node);
+            let works = replies && !unfit.contains(node);
             // A node whose copy failed may still vote, and that does not clear it.
             let is_avoided = !report.holders.contains(node)
                 && fault.failed.is_some_and(|at| at.elapsed() <= AVOIDED_FOR);

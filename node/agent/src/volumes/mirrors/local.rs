@@ -14,23 +14,29 @@ use gossip_core::mirror::{Mirror, MirrorCopy, directory};
 use gossip_core::moment::WallTime;
 use gossip_core::spec::JobSpec;
 use gossip_core::volume::{OnDisk, VolumeCopy};
-use mirror::{Client, Goal, Record, Term, VolumePlan, VolumeStatus, mounts};
+use mirror::{
+    Change, Client, Goal, Record, Store, Term, TiebreakerUse, VolumePlan, VolumeStatus, mounts,
+};
 use starling_core::Core;
 use starling_core::ledger::AllocationId;
-use starling_core::view::mirror_views::MirrorPlacement;
+use starling_core::view::mirror_views::{MirrorPlacement, rounded};
 
 use super::faults::{self, Faults};
 use super::full_disk::{FullDisk, Role, TaskHealth, Usage};
+use super::offline::Work;
 use super::tasks::Tasks;
 use crate::agent::Agent;
 use crate::host::launch::naming;
 use crate::host::usage::Space;
 
 const RETRY_AFTER: Duration = Duration::from_secs(3);
-/// An attempt may restart the tasks.
-const GROW_AGAIN_AFTER: Duration = Duration::from_secs(600);
+const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// After the first failure, and after later ones. An attempt may restart the tasks.
+const GROW_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// How long a mount waits for in-sync replicas to connect, and a handover for the last writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
+/// A replica that can give an elastic volume less than this is full.
+const FULL_BELOW_BYTES: u64 = 32 << 20;
 /// A peer that has not replied for this many milliseconds is disconnected.
 pub(super) const SILENT_MS: u64 = 4000;
 
@@ -39,11 +45,19 @@ pub(super) struct Facts {
     pub(super) mirror: Mirror,
     stated: Option<VolumeCopy>,
     placement: Option<MirrorPlacement>,
+    tiebreaker: TiebreakerUse,
     users: Vec<AllocationId>,
     /// Whether a task is using it that would not start again.
     pub(super) has_last_run: bool,
     /// Whether its daemon is to be replaced.
     pub(super) must_unmount: bool,
+    /// Its daemon may not know how to change the file system atomically.
+    pub(super) has_old_daemon: bool,
+    pub(super) work: Option<Work>,
+    /// Whether its project may yet return to a checkpoint.
+    pub(super) has_cutover: bool,
+    /// The space that a copy takes, and the most that the quota allows.
+    space: (u64, Option<u64>),
     health: Vec<TaskHealth>,
     /// Whether a task needs it that this node does not accept, because its disk is full.
     refuses_task: bool,
@@ -58,7 +72,7 @@ impl Facts {
         core: &Core,
         now: WallTime,
         mirror: &Mirror,
-        failing: &BTreeSet<NodeId>,
+        (failing, distant): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
     ) -> Self {
         let names_it = |spec: &JobSpec| {
             spec.namespace == mirror.namespace
@@ -86,12 +100,18 @@ impl Facts {
             core.node_conditions(&core.me()).any(|condition| condition == NodeCondition::DiskFull);
         let refuses_task = is_named && is_full && core.mirror_has_unplaced_task(mirror);
         let health = users.clone().map(|own| TaskHealth::of(&own.claim, now));
+        let placement = core.mirror_placement(mirror, failing, distant);
         Self {
+            tiebreaker: super::tiebreaker::use_for(core, placement.as_ref()),
             replicas: replicas.map(|(node, _)| *node).collect(),
             mirror: mirror.clone(),
             must_unmount: false,
+            has_old_daemon: false,
+            work: None,
+            has_cutover: false,
+            space: (core.mirror_size(mirror), core.mirror_allowance(mirror)),
             stated: core.volume_copies().get(&key).cloned(),
-            placement: core.mirror_placement(mirror, failing),
+            placement,
             has_last_run: users.clone().any(|own| {
                 core.state()
                     .spec(&own.claim.generation.spec)
@@ -117,6 +137,7 @@ impl Facts {
 enum Operation {
     /// With the size to grow it to first.
     Mount(Option<u64>),
+    Offline(Work),
     Unmount,
     GrowOnline(u64),
 }
@@ -125,13 +146,19 @@ enum Operation {
 pub(super) struct Local {
     running: Option<(Operation, JoinHandle<io::Result<()>>)>,
     /// When the last operation failed, and why.
-    failure: Option<(Instant, String)>,
+    failure: Option<(Instant, io::Error)>,
+    /// What an elastic volume's data took when it was last mounted here, in this term.
+    needed: Option<u64>,
+    /// Its other nodes that do not reply.
+    silent: BTreeSet<NodeId>,
     /// That of the file system when it was mounted.
     size: Option<u64>,
-    /// The size that the file system has grown to, and the last attempt that failed.
+    /// The size that the file system has grown to. After a failure, when to try again, and the cause.
     grown: u64,
     not_grown: Option<(Instant, String)>,
     unmounted_since: Option<Instant>,
+    /// During a cutover, the copies that were in sync at its start. Only they have its checkpoint.
+    heirs: Option<BTreeSet<NodeId>>,
     faults: Faults,
     tasks: Tasks,
 
@@ -141,47 +168,80 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub(super) fn plan(&self, size: u64) -> VolumePlan {
-        VolumePlan { size, goal: self.goal.clone(), tasks: self.tasks.pids() }
+    pub(super) fn plan(&mut self, store: &Store, facts: &Facts) -> VolumePlan {
+        let (Mirror { id, replication, .. }, (size, allowed)) = (&facts.mirror, facts.space);
+        // The loop device must stay this volume's until the daemon has the plan.
+        let (found, device) = (replication.is_elastic && !self.is_changing())
+            .then(|| mounts::usage(store, *id))
+            .flatten()
+            .unzip();
+        self.needed = found.map(|usage| usage.needed).or(self.needed);
+        let unmounted = mirror::Usage { needed: self.needed.unwrap_or(size), free: 0, allowed };
+        let usage = found.map_or(unmounted, |found| mirror::Usage { allowed, ..found });
+        VolumePlan {
+            size: replication.size,
+            goal: self.goal.clone(),
+            tasks: self.tasks.pids(),
+            usage: replication.is_elastic.then_some(usage),
+            device,
+        }
+    }
+
+    /// Whether a mount or an unmount is in progress.
+    fn is_changing(&self) -> bool {
+        self.running.as_ref().is_some_and(|(own, _)| !matches!(own, Operation::GrowOnline(_)))
+    }
+
+    pub(super) fn silent(&self) -> impl Iterator<Item = NodeId> {
+        self.silent.iter().copied()
     }
 
     pub(super) fn failing(&self) -> BTreeSet<NodeId> {
         self.faults.failing()
     }
 
-    pub(super) fn reap(&mut self) {
-        let Some((operation, thread)) = self.running.take_if(|(_, thread)| thread.is_finished())
-        else {
-            return;
-        };
-        let error = thread.join().ok().and_then(Result::err).map(|error| error.to_string());
+    /// Returns the result of offline work that has ended.
+    pub(super) fn reap(&mut self) -> Option<(Work, io::Result<()>)> {
+        let (operation, thread) = self.running.take_if(|(_, thread)| thread.is_finished())?;
+        let error = thread.join().ok().and_then(Result::err);
         if let Some(error) = error.as_ref().filter(|_| self.failure.is_none()) {
-            tracing::warn!(?operation, error, "cannot change the mount of a replicated volume");
+            tracing::warn!(?operation, %error, "cannot change the mount of a replicated volume");
         }
         match (operation, error) {
             (Operation::Mount(Some(size)) | Operation::GrowOnline(size), None) => {
                 (self.grown, self.not_grown, self.failure) = (size, None, None)
             }
             (Operation::Mount(Some(_)) | Operation::GrowOnline(_), Some(error)) => {
-                self.not_grown = Some((Instant::now(), error))
+                let delay = GROW_AGAIN_AFTER[usize::from(self.not_grown.is_some())];
+                self.not_grown = Some((Instant::now() + delay, error.to_string()))
+            }
+            (Operation::Offline(work), Some(error)) => return Some((work, Err(error))),
+            (Operation::Offline(work), None) => {
+                // A checkpoint may be from before the volume has grown.
+                (self.failure, self.grown, self.not_grown) = (None, 0, None);
+                return Some((work, Ok(())));
             }
             (Operation::Unmount, None) => {}
             (_, error) => self.failure = error.map(|error| (Instant::now(), error)),
         }
+        None
     }
 
     /// The agent does not wait for this thread at its exit, because it may wait for a held flush.
     fn start(&mut self, client: &Client, id: u64, operation: Operation) {
-        if self.running.is_some()
-            || self.failure.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_AFTER)
-        {
+        let is_early = |(at, error): &(Instant, io::Error)| {
+            let is_check = matches!(operation, Operation::Mount(_)) && is_damage(error);
+            at.elapsed() < if is_check { CHECK_AGAIN_AFTER } else { RETRY_AFTER }
+        };
+        if self.running.is_some() || self.failure.as_ref().is_some_and(is_early) {
             return;
         }
         let client = client.clone();
         self.running = Some((
             operation,
             std::thread::spawn(move || match operation {
-                Operation::Mount(size) => mounts::mount(&client, id, size.is_some()),
+                Operation::Mount(size) => mounts::mount(&client, id, size.map(|_| Change::Grow)),
+                Operation::Offline(work) => work.run(&client, id),
                 Operation::Unmount => mounts::unmount(&client.store, id),
                 Operation::GrowOnline(size) => mounts::grow_online(&client.store, id, size),
             }),
@@ -202,8 +262,11 @@ impl Local {
             .placement
             .as_ref()
             .filter(|_| facts.report().is_some_and(|stated| stated.term == report.term));
+        let heirs = || self.heirs.take().unwrap_or_else(|| report.in_sync.clone());
+        self.heirs = facts.has_cutover.then(heirs);
         let successor = placement.map(|wanted| wanted.primary).filter(|node| {
-            *node != me && report.in_sync.contains(node) && report.connected.contains(node)
+            let is_current = report.in_sync.contains(node) && report.connected.contains(node);
+            *node != me && is_current && self.heirs.as_ref().is_none_or(|all| all.contains(node))
         });
         self.failure.take_if(|(at, _)| report.primary != Some(me) && at.elapsed() > RETRY_AFTER);
         if status.may_serve || status.is_exported {
@@ -214,20 +277,18 @@ impl Local {
         }
         let growth = status.size.filter(|size| {
             *size > report.size
-                && self
-                    .not_grown
-                    .as_ref()
-                    .is_none_or(|(tried, _)| tried.elapsed() > GROW_AGAIN_AFTER)
+                && self.not_grown.as_ref().is_none_or(|(due, _)| *due <= Instant::now())
         });
-        let offline_growth = growth.filter(|_| !mounts::can_grow_online() && !facts.has_last_run);
-        let is_changing = self
-            .running
-            .as_ref()
-            .is_some_and(|(operation, _)| !matches!(operation, Operation::GrowOnline(_)));
+        let offline_growth = growth
+            .filter(|_| !mounts::can_grow_online() && !facts.has_last_run && !facts.has_old_daemon);
+        let is_primary = report.primary == Some(me);
+        self.needed.take_if(|_| !is_primary);
+        report.needed = (replication.is_elastic && is_primary)
+            .then(|| self.needed.map_or(facts.space.0, rounded));
+        let is_changing = self.is_changing();
         let is_up = status.is_exported && !is_changing && mounts::is_mounted(&client.store, id);
-        report.is_mounted =
-            is_up && successor.is_none() && offline_growth.is_none() && !facts.must_unmount;
-        let is_planned = offline_growth.is_some() || facts.must_unmount;
+        let is_planned = offline_growth.is_some() || facts.must_unmount || facts.work.is_some();
+        report.is_mounted = is_up && successor.is_none() && !is_planned;
         report.is_remounting = !report.is_mounted
             && report.primary == Some(me)
             && successor.is_none()
@@ -246,7 +307,7 @@ impl Local {
                 placement.is_some_and(|wanted| !wanted.holders.iter().all(is_ready));
             // The damage ends when the file that has it is deleted.
             let is_degraded = expects_resync || report.damage.damaged_blocks > 0;
-            self.upkeep.step(&client.store, id, self.tasks.ids(), is_degraded);
+            self.upkeep.step(&client.store, id, self.tasks.ids(), is_degraded, self.needed);
         }
 
         let is_withdrawn =
@@ -270,7 +331,8 @@ impl Local {
             && !facts.must_unmount
             && can_mount(facts, &report, is_overdue)
         {
-            self.start(client, id, Operation::Mount(offline_growth));
+            let mount = Operation::Mount(offline_growth);
+            self.start(client, id, facts.work.map_or(mount, Operation::Offline));
         }
         // The placement rests on the previous report. If the copies have changed since, following it
         // would undo that change, and a replica could alternate between two nodes without end.
@@ -284,6 +346,7 @@ impl Local {
                 primary,
                 holders: kept.map_or(holders, |(_, goal)| goal.holders),
                 voters,
+                tiebreaker: facts.tiebreaker,
                 min_copies: replication.min_copies,
             }));
         let role = match report.primary {
@@ -297,18 +360,29 @@ impl Local {
             false => Usage::of(Space::under(agent.runtime.directory())),
         };
         let is_too_full = self.full_disk.blocks_tasks(role, usage, &facts.health);
-        let is_working = self.failure.is_none() && !is_too_full;
+        let is_failing = self.failure.as_ref().is_some_and(|(_, error)| !is_damage(error));
+        let is_working = facts.work.is_some() || !(is_failing || is_too_full);
+        let full = status.limit.zip(self.needed).and_then(|((limit, node), needed)| {
+            (node != me && limit < needed + FULL_BELOW_BYTES).then_some(node)
+        });
         let current = report.in_sync.intersection(&report.connected).count();
         let delay = |node: &NodeId| {
             let delay = Duration::from_secs(replication.rebuild_after_s.into());
             // Writes must not wait as long for a copy that they need.
             match (facts.replicas.contains(node), current >= replication.min_copies.into()) {
-                (true, true) => delay,
-                (true, false) => delay.min(faults::REPLACE_AFTER),
+                (true, _) if report.slow.contains(node) => Duration::ZERO,
+                (true, true) if full != Some(*node) => delay,
+                (true, _) => delay.min(faults::REPLACE_AFTER),
                 (false, _) => faults::REPLACE_AFTER,
             }
         };
-        self.faults.update(placement, &report, is_working, delay);
+        let unfit = report.slow.iter().copied().chain(full).chain((!is_working).then_some(me));
+        self.faults.update(placement, &report, &unfit.collect(), delay);
+        let wanted = placement.iter().flat_map(|wanted| wanted.holders.union(&wanted.voters));
+        let is_silent = |node: &NodeId| {
+            *node != me && self.faults.age(node) > RETRY_AFTER && !replies(status, node)
+        };
+        self.silent = wanted.copied().chain(self.faults.failing()).filter(is_silent).collect();
         let has_copy = status.size.is_some() || (status.error.is_some() && facts.stated.is_some());
         has_copy.then(|| card_entry(me, facts, self.problem(me, facts, status, &report), report))
     }
@@ -343,12 +417,17 @@ impl Local {
                     .to_owned(),
             );
         }
-        let own = self
-            .failure
-            .as_ref()
-            .map(|(_, error)| error)
-            .or(self.not_grown.as_ref().map(|(_, error)| error));
-        own.cloned().or_else(|| {
+        if facts.has_old_daemon && status.size > Some(report.size) && !mounts::can_grow_online() {
+            return Some(
+                "its mirror daemon is too old; run `starling upgrade --daemons`".to_owned(),
+            );
+        }
+        let failure = self.failure.as_ref().map(|(_, error)| error.to_string());
+        let own = failure.or(self.not_grown.as_ref().map(|(_, error)| error.clone()));
+        // The card cuts a long message.
+        let with_fix =
+            |error| format!("if this lasts, run `starling volume repair {name}`: {error}");
+        own.map(with_fix).or_else(|| {
             let wanted = facts.placement.as_ref()?;
             if wanted.holders.len() < facts.mirror.replication.copies.into() {
                 return Some("no other node can take a copy; add one with enough disk space that is neither drained nor a witness".to_owned());
@@ -361,6 +440,11 @@ impl Local {
             })
         })
     }
+}
+
+/// All copies have the same damage, so neither a handover nor a quick retry would help.
+fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
 }
 
 fn replies(status: &VolumeStatus, node: &NodeId) -> bool {
@@ -399,8 +483,11 @@ fn report(me: NodeId, facts: &Facts, status: &VolumeStatus) -> MirrorCopy {
             .collect(),
         holders: record.holders.clone(),
         voters: record.voters.keys().copied().collect(),
+        has_tiebreaker: record.voting_tiebreaker().is_some(),
+        tiebreaker_error: status.tiebreaker_error.as_deref().map(naming::short),
         is_diverged: status.is_diverged,
         damage: status.damage,
+        slow: status.slow.clone(),
         connected: peers.copied().filter(|_| record.primary == me).collect(),
         // Each step is a write to the journal.
         syncing: status

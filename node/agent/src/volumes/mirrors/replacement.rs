@@ -74,10 +74,10 @@ impl VolumeManager {
     /// the old daemon goes on.
     pub(crate) async fn replace_mirror_daemon(&self) -> Result<(), axum::BoxError> {
         let mounted = Vec::from_iter(self.mirrors.mounted().map(|(id, _)| id));
+        // Tasks that depend on each other stop one after another.
         let grace =
-            |core: &Core, _| core.allocations().values().map(|own| own.whole_grace_ms()).max();
-        let limit = UNMOUNT_WITHIN
-            + Duration::from_millis(self.agent.store.look(grace).await?.unwrap_or(0));
+            |core: &Core, _| core.allocations().values().map(|own| own.whole_grace_ms()).sum();
+        let limit = UNMOUNT_WITHIN + Duration::from_millis(self.agent.store.look(grace).await?);
         let mut daemon = self.mirrors.replacement.0.subscribe();
         _ = timeout(
             limit,

@@ -7,10 +7,11 @@ use gossip_core::id::JobId;
 use serde::{Deserialize, Serialize};
 use starling_core::project_order::Order;
 
+use super::follow::Follow;
 use super::{Home, Hostnames};
 use crate::file::checkout::Checkout;
 use crate::file::resources::ProfileNeeds;
-use crate::file::revision::History;
+use crate::file::revision::{Guard, History};
 use crate::file::storage::{FILES, Layout, Parts, is_within};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub struct ProjectRecord {
     pub profiles: ProfileNeeds,
     pub storage: StorageRecord,
     pub history: History,
+    pub guard: Option<Guard>,
+    pub follow: Follow,
 }
 
 /// Where a project's data is.

@@ -154,10 +154,14 @@ impl History {
         let mut same = self.revisions.iter().filter(|revision| revision.version == version);
         same.any(|revision| match &revision.author.source {
             Source::Checkout { commit, .. } => commit.is_none() || *commit == origin.commit,
+            Source::Git { commit, .. } => origin.commit.as_ref() == Some(commit),
             Source::Existing => true,
-            Source::Api | Source::Rollback { .. } | Source::Commands | Source::DockerCompose => {
-                false
-            }
+            Source::Api
+            | Source::Rollback { .. }
+            | Source::Guard { .. }
+            | Source::Images
+            | Source::Commands
+            | Source::DockerCompose => false,
         })
     }
 

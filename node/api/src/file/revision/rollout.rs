@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use gossip_core::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, Digest, History};
+use super::{Cutover, Definition, Digest, History};
 use crate::access::Identity;
 use crate::file::project::{Condition, Home, Replace, ServiceRequest, UpRequest};
 use crate::file::storage::Parts;
@@ -58,6 +58,11 @@ pub struct Rollout {
     pub wait_timeout_s: Option<u32>,
     pub stop_timeout_s: Option<u32>,
     pub conversion: ConversionPlan,
+    #[serde(default)]
+    pub cutover: Option<Cutover>,
+    /// Whether its caller has yet to deliver edited files.
+    #[serde(default)]
+    pub awaits_files: bool,
 }
 
 impl Rollout {

@@ -22,7 +22,7 @@ fn request(file: &str, directory: &str) -> UpRequest {
     let stack = project.translate(&Site::new("default", &home(), |_| Ok(()))).expect("a stack");
     let values = stack.prerequisites(&|_, _| Ok(Vec::new())).expect("its values");
     let checkout = Checkout { directory: directory.into(), ..Checkout::default() };
-    let origin = Some(Origin { checkout, is_confirmed: true, commit: None });
+    let origin = Some(Origin { checkout, is_confirmed: true, commit: None, url: None });
     UpRequest { model: Some(project.model()), origin, ..stack.into_request(home(), values) }
 }
 

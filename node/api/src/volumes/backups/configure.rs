@@ -93,7 +93,10 @@ impl RepositoryChange {
         }
         env.extend(self.env);
         env.retain(|_, value| !value.is_empty());
-        let merge = |new: Option<String>, old| new.or(old).filter(|text| !text.is_empty());
+        // ssh cannot read a key with CRLF line ends.
+        let merge = |new: Option<String>, old| {
+            new.map(|text| text.replace("\r\n", "\n")).or(old).filter(|text| !text.is_empty())
+        };
         Ok(Repository {
             location: self.location,
             password,

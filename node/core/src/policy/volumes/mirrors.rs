@@ -3,17 +3,18 @@
 //! Volumes that are used together follow the one with the lowest id.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
-use gossip_core::mirror::{Mirror, MirrorCopy};
+use gossip_core::mirror::{Mirror, MirrorCopy, cushion_bytes, disk_bytes};
 use gossip_core::rendezvous;
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
 use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
 
 use super::copies::{self, Volume};
+use super::mirror_space;
 use crate::cluster::Cluster;
 use crate::policy::{eligibility, feasibility, job_status, placer, sizing};
 use crate::view::View;
@@ -42,6 +43,15 @@ pub(crate) fn unavailable(cluster: &Cluster, volume: &Volume<'_>) -> Option<Stri
     };
     let report = leading.copy.mirror.as_ref()?;
     let primary = report.primary.unwrap_or(leading.holder);
+    let lost = report.voters.iter().find(|node| report.has_tiebreaker && cluster.is_lost(node));
+    if let Some(lost) =
+        lost.filter(|lost| **lost == primary || report.is_held || !leading.copy.is_usable())
+    {
+        let lost = cluster.node_name(lost);
+        return Some(format!(
+            "volume {name} is unavailable, because {lost} is unreachable and may have gone on alone; if no copy takes over and {lost} is gone for good, run `starling node rm {lost}`, and the tie-breaker decides"
+        ));
+    }
     let cause = match &leading.copy.error {
         _ if cluster.is_lost(&primary) || cluster.state().is_out(&primary) => format!(
             "is unreachable or removed; if no other copy takes over, see `starling volume promote {name}`"
@@ -108,7 +118,10 @@ fn free_disk(cluster: &Cluster, node: &NodeId) -> Option<u64> {
 /// Whether a node that has no copy of the volume may get one.
 pub(crate) fn accepts_copy(cluster: &Cluster, node: &NodeId, mirror: &Mirror) -> bool {
     let card = cluster.state().node(node).filter(|_| !cluster.is_lost(node));
-    let needed = gossip_core::mirror::disk_bytes(mirror.replication.size) + RESERVE_BYTES;
+    let size = mirror_space::size(cluster, mirror);
+    // An elastic copy must be able to grow there.
+    let headroom = if mirror.replication.is_elastic { size / 8 + cushion_bytes(0) } else { 0 };
+    let needed = disk_bytes(size) + headroom + RESERVE_BYTES;
     card.is_some_and(|card| card.mirror_port.is_some() && !card.witness && card.emptied.is_none())
         && free_disk(cluster, node).is_none_or(|free| free >= needed)
 }
@@ -162,6 +175,9 @@ impl<'a> Companions<'a> {
             for (job, spec, group) in users(cluster, next)
                 .filter(|(_, spec, _)| !(spec.is_one_off() && spec.wants_failover()))
             {
+                if all.users.iter().any(|known| known.0 == job && known.2.name == group.name) {
+                    continue;
+                }
                 all.users.push((job, spec, group));
                 let slot = SlotId { job, group: group.name.clone(), index: 1 };
                 for volume in Volume::of_slot(cluster, spec, &slot) {
@@ -216,10 +232,8 @@ impl<'a> Companions<'a> {
             (spec.kind == JobKind::Service || (spec.wants_failover() && spec.schedule.is_none()))
                 && !spec.global
         });
-        // A job is listed once for each of its volumes.
-        let groups =
-            BTreeMap::from_iter(services.map(|(job, _, group)| ((*job, &group.name), *group)));
-        let needed = groups.into_iter().fold(Resources::default(), |sum, ((job, name), group)| {
+        let needed = services.fold(Resources::default(), |sum, &(job, _, group)| {
+            let name = &group.name;
             let placed =
                 self.cluster.state().claims_in(job, name).filter(|(at, _)| *at == node).count();
             let open = group.count.saturating_sub(placed.try_into().unwrap_or(u32::MAX));
@@ -295,11 +309,13 @@ impl<'a> Companions<'a> {
     }
 }
 
-/// `None` unless this node is the primary. `failing` are the nodes that have not worked for a while.
+/// `None` unless this node is the primary. `failing` are the nodes that have not worked for a while, and
+/// `distant` those that it seems unable to reach directly.
 pub(crate) fn placement(
     view: View<'_>,
     mirror: &Mirror,
     failing: &BTreeSet<NodeId>,
+    distant: &BTreeSet<NodeId>,
 ) -> Option<MirrorPlacement> {
     let (cluster, state, me) = (view.cluster, view.cluster.state(), view.cluster.me());
     let directory = gossip_core::mirror::directory(mirror.id);
@@ -341,8 +357,10 @@ pub(crate) fn placement(
     let mut candidates = Vec::from_iter(pool.iter().copied().filter(|node| {
         !has_diverged(node) && (own.holders.contains(node) || accepts_copy(cluster, node, mirror))
     }));
+    let loads = mirror_space::replica_loads(cluster, mirror, candidates.iter().copied());
     candidates.sort_by_cached_key(|node| {
         let is_leaving = drain(node).is_some_and(|drain| drain.moves_volumes || drain.leaves_files);
+        let is_new = !own.holders.contains(node);
         let is_apart = leader.is_some_and(|leader| !leader.holders.contains(node));
         (
             failing.contains(node),
@@ -350,10 +368,11 @@ pub(crate) fn placement(
             companions.obstacle(view, node).is_some(),
             is_apart,
             !own.in_sync.contains(node),
-            !own.holders.contains(node),
+            is_new,
+            is_new && distant.contains(node),
             !companions.fit(view, node) || cluster.declines(node),
-            // The order of the holders must not change with their disks' usage.
-            Reverse(free_disk(cluster, node).filter(|_| !own.holders.contains(node))),
+            // The order of the holders must not change with their load.
+            is_new.then(|| (loads.get(node), Reverse(free_disk(cluster, node)))),
             rank(node),
         )
     });
@@ -387,7 +406,8 @@ pub(crate) fn placement(
     let primary = match leader {
         Some(leader) => leader.primary.filter(is_reachable),
         None => {
-            let in_sync = candidates.iter().copied().filter(has_all);
+            let mut in_sync = Vec::from_iter(candidates.iter().copied().filter(has_all));
+            in_sync.sort_by_cached_key(|node| gossip_core::reboot::is_due(state, node));
             let order = [me].into_iter().chain(in_sync).chain(candidates.iter().copied());
             let with_capacity = order.clone().filter(|node| companions.fit(view, node));
             companions.requested().into_iter().chain(with_capacity).chain(order).find(is_suitable)
@@ -406,6 +426,7 @@ pub(crate) fn placement(
             !holders.contains(node),
             failing.contains(node),
             !own.voters.contains(node),
+            distant.contains(node) && !own.voters.contains(node),
             !is_witness(node),
             rank(node),
         )

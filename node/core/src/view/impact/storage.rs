@@ -1,13 +1,12 @@
 //! Where a task's volumes would be after the loss of a node.
 
 use gossip_core::id::NodeId;
-use gossip_core::mirror::MirrorCopy;
+use gossip_core::mirror::{MirrorCopy, tiebreaker_object};
+use gossip_core::object::{Kind, ObjectName};
 
 use super::{Loss, Obstacle, Task};
 use crate::policy::volumes::copies::{self, Volume};
 use crate::policy::volumes::mirrors::{self, Companions};
-
-const ADD_VOTER: &str = "start or add a third node; `starling up --witness` is enough";
 
 impl Loss<'_> {
     /// The nodes on which the task would find all its data, the likeliest first.
@@ -74,7 +73,7 @@ impl Loss<'_> {
                 if self.voters_left() < 2 {
                     return Err(Obstacle::new(
                         format!("volume {name} would have no majority"),
-                        ADD_VOTER,
+                        self.add_voter(),
                     ));
                 }
             } else if !task.spec.abandons_volumes
@@ -94,6 +93,29 @@ impl Loss<'_> {
     fn voters_left(&self) -> usize {
         let cards = self.survivors.iter().filter_map(|node| self.view.cluster.state().node(node));
         cards.filter(|card| card.mirror_port.is_some()).count()
+            + usize::from(self.has_working_tiebreaker())
+    }
+
+    fn has_working_tiebreaker(&self) -> bool {
+        let state = self.view.cluster.state();
+        let copies = state.nodes().flat_map(|(_, card)| card.volumes.values());
+        let mut reports = copies.filter_map(|copy| copy.mirror.as_deref());
+        state.version_of(&tiebreaker_object()).is_some()
+            && reports.all(|own| own.tiebreaker_error.is_none())
+    }
+
+    fn add_voter(&self) -> &'static str {
+        let state = self.view.cluster.state();
+        let has = |object: ObjectName| state.version_of(&object).is_some();
+        if state.nodes().count() != 2 {
+            "start or add a third node; `starling up --witness` is enough"
+        } else if has(tiebreaker_object()) {
+            "if this lasts, see `starling cluster tiebreaker status`"
+        } else if has(ObjectName::new(Kind::Backup, "", "")) {
+            "run `starling cluster tiebreaker set`, so that the store of the backups votes"
+        } else {
+            "run `starling cluster tiebreaker set REPOSITORY`, or add a third node; `starling up --witness` is enough"
+        }
     }
 
     /// For a task on another node.
@@ -124,13 +146,13 @@ impl Loss<'_> {
                 })
                 .count()
         };
-        let obstacle = if report.voters.iter().filter(is_left).count() * 2 <= report.voters.len() {
+        let obstacle = if !report.has_majority(|node| is_left(&node)) {
             let lost = report
                 .voters
                 .iter()
                 .find(|node| cluster.is_lost(node))
                 .map(|node| cluster.node_name(node));
-            let fix = lost.map_or(ADD_VOTER.to_owned(), |lost| {
+            let fix = lost.map_or(self.add_voter().to_owned(), |lost| {
                 format!("start {lost}, or run `starling node rm {lost}` and keep three nodes")
             });
             Obstacle::new(format!("volume {name} would have no majority"), fix)

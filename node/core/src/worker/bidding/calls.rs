@@ -148,6 +148,7 @@ impl Bidding {
     ) -> Answer {
         let late = self.price_of_fetching_late(cx.cluster, &call, &spec)
             + sizing::surcharge(cx.view(self), spec.group(&call.group))
+            + reboot_price(cx.cluster, &spec, &call)
             + first_slot(&call).map_or(0, |slot| affinity::price(cx.view(self), &spec, &slot));
         let mut answer = self.bidder.answer(now.moment, from, &call, &spec, held);
         answer.prices.iter_mut().for_each(|price| *price = price.saturating_add(late));
@@ -286,4 +287,10 @@ fn has_had(cluster: &Cluster, call: &Call, spec: &JobSpec, slot: &SlotId) -> Opt
 
 fn first_slot(call: &Call) -> Option<SlotId> {
     Some(SlotId { job: call.job, group: call.group.clone(), index: call.indices.iter().next()? })
+}
+
+/// A sole replica should not move to a node whose turn to reboot is still to come. Several keep spreading.
+fn reboot_price(cluster: &Cluster, spec: &JobSpec, call: &Call) -> u64 {
+    let is_sole = spec.group(&call.group).is_some_and(|group| group.count == 1);
+    if is_sole && gossip_core::reboot::is_due(cluster.state(), &cluster.me()) { 400_000 } else { 0 }
 }

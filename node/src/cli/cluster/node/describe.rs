@@ -95,7 +95,7 @@ pub(crate) struct DrainArgs {
     /// Move the node's volumes to other nodes, with the tasks that use them
     #[arg(long, conflicts_with = "leave_files")]
     move_volumes: bool,
-    /// Show progress until the nodes are drained and the moved replicas are ready
+    /// Wait until the moved replicas are ready; fail if turning a node off would stop something
     #[arg(long)]
     wait: bool,
 }

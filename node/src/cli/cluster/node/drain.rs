@@ -1,12 +1,15 @@
 //! `node drain --wait`: follows a drain until nothing is left to move and the moved services are ready.
+//! It then fails if something would stop without that node.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gossip_core::id::JobId;
 use starling_api::member_types::NodeDetail;
 use starling_api::text::{few, segment};
+use starling_api::types::impact::{Impact, Outcome};
 use starling_api::types::{Complaint, JobDetail};
+use starling_core::problems::PLANNED_WORK;
 use starling_core::view::{Listing, NodeView, TaskView};
 
 use crate::cli::errors::Failed;
@@ -95,14 +98,42 @@ impl Progress {
         {
             self.wait_for(job, client, out).await?;
         }
-        if out.format == Format::Human {
-            out.line(&format!("{name} is drained"))?;
-        }
         if !staying.is_empty() {
             let tasks = names(&staying);
             out.warn(&format!("warning: these tasks stay on {name} with their data: {tasks}; --move-volumes moves volumes, but not host paths"));
         }
+        self.check_verdict(&name, client, out).await?;
+        if out.format == Format::Human {
+            out.line(&format!("{name} is drained; nothing stops if only it is turned off"))?;
+        }
         Ok(0)
+    }
+
+    async fn check_verdict(
+        &mut self,
+        name: &str,
+        client: &mut Client,
+        out: Output,
+    ) -> Result<(), Failed> {
+        let began = Instant::now();
+        loop {
+            let impact: Impact =
+                client.get(&format!("/v1/impact?node={}", self.node)).await?.parse()?;
+            let verdict = impact.verdict(|_| true).filter(|verdict| !verdict.survives);
+            let Some(verdict) = verdict else { return Ok(()) };
+            let mut jobs = impact.items.iter().flat_map(|item| &item.jobs);
+            if began.elapsed() > PLANNED_WORK
+                || jobs.any(|job| job.outcome == Outcome::Stops && !job.pending)
+            {
+                let (why, fix) = verdict.text.split_once("; fix: ").unwrap_or((&verdict.text, ""));
+                let message = format!("{name} is drained, but it is not safe to turn it off");
+                let complaint =
+                    Complaint::new("not_safe", message).because(format!("the cluster {why}"));
+                return Err(complaint.hint(fix).into());
+            }
+            self.show(format!("the cluster {}", verdict.text), out);
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
     }
 
     async fn wait_for(

@@ -68,6 +68,7 @@ impl Balancer {
         }
         let serving = plan.services.iter().filter(|service| {
             !service.ingress.is_empty()
+                && !plan.ingress.held.contains(&service.address)
                 && self.pools.get(&service.address).is_some_and(|pool| !pool.is_empty())
         });
         let ports = serving.flat_map(|service| &service.ingress);

@@ -262,13 +262,13 @@ impl Network {
         }
         let rules = rules::of(&self.config, &self.plan, self.host, &pools);
         let down = Unreachable::of(&paths);
+        self.proxy.hold(&self.plan);
         let failures = [
             self.mesh.route(&self.config, &self.plan, paths).err(),
             self.balancer.balance(rules, &self.plan, Arc::clone(&pools)).err().map(|it| chain(&it)),
         ];
         self.updated = failures.iter().all(Option::is_none).then_some(now);
-        self.warnings =
-            self.proxy.update(&self.plan.ingress, &pools, down.clone(), &mut self.sockets);
+        self.warnings = self.proxy.update(&self.plan, &pools, down.clone(), &mut self.sockets);
         let failed = |why| format!("the cluster network cannot be updated: {why}");
         self.warnings.extend(failures.into_iter().flatten().map(failed));
         let names = Names::new(self.config.range, self.host, Arc::clone(&self.plan), pools);

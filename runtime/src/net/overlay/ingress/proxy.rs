@@ -22,8 +22,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::BUFFER_BYTES;
+use super::hold::HELD_FOR;
 use super::limit::{Counted, Slots};
-use super::routes::Routes;
+use super::routes::{Routes, Target};
 use super::upstream::Connector;
 use crate::net::overlay::pools::Unreachable;
 
@@ -145,8 +146,13 @@ impl Proxy {
 
     /// A replica of the current pool that has not failed. A reachable one may be tried again, because
     /// it may only have closed an idle connection.
-    fn choose(&self, host: &str, path: &str, failed: &[Authority]) -> Option<Authority> {
-        let routes = self.routes.borrow();
+    async fn choose(&self, host: &str, path: &str, failed: &[Authority]) -> Option<Authority> {
+        let mut routes = Arc::clone(&self.routes.borrow());
+        if routes.target(host, path)?.is_held {
+            let mut changes = self.routes.clone();
+            let open = changes.wait_for(|all| all.target(host, path).is_none_or(Target::is_open));
+            routes = Arc::clone(&*tokio::time::timeout(HELD_FOR, open).await.ok()?.ok()?);
+        }
         let is_reachable = |replica: &Authority| {
             replica.host().parse().is_ok_and(|address| !self.unreachable.borrow().contains(address))
         };
@@ -171,7 +177,7 @@ impl Proxy {
         let mut failure = (StatusCode::SERVICE_UNAVAILABLE, "no replica is ready\n");
         let mut failed = Vec::new();
         while failed.len() < TRIES_MAX
-            && let Some(replica) = self.choose(host, head.uri.path(), &failed)
+            && let Some(replica) = self.choose(host, head.uri.path(), &failed).await
         {
             let uri = Uri::builder()
                 .scheme("http")

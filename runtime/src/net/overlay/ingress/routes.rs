@@ -40,6 +40,7 @@ pub(super) struct Target {
     is_exact: bool,
     pub(super) requires_tls: bool,
     pub(super) is_forbidden: bool,
+    pub(super) is_held: bool,
     replicas: Vec<Authority>,
     turn: AtomicUsize,
 }
@@ -49,6 +50,11 @@ impl Target {
     pub(super) fn replicas(&self) -> impl Iterator<Item = &Authority> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % self.replicas.len().max(1);
         self.replicas[turn..].iter().chain(&self.replicas[..turn])
+    }
+
+    /// Whether a request that was held can go on.
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_held && !self.replicas.is_empty()
     }
 
     fn covers(&self, path: &str) -> bool {
@@ -82,6 +88,7 @@ impl Routes {
                 is_exact: route.is_exact,
                 requires_tls: route.requires_tls,
                 is_forbidden: route.is_forbidden,
+                is_held: ingress.held.contains(&route.service),
                 replicas: pools
                     .get(&route.service)
                     .into_iter()

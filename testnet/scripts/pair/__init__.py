@@ -1,0 +1,1 @@
+"""Two hosts with a tie-breaker, and planned work on them."""

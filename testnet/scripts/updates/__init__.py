@@ -1,0 +1,1 @@
+"""End-to-end tests of checkpoints, rollbacks of data, guarded updates and `compose follow`."""
