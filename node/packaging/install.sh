@@ -8,13 +8,14 @@ METADATA_BYTES=65536
 LOCK_SECONDS=120
 
 USAGE='usage: install.sh SOURCE [--key KEY|FILE] [--prefix DIR]
-       install.sh --file PATH --sha256 HEX [--prefix DIR]
+       install.sh --file PATH --sha256 HEX [--prefix DIR] [--check]
 
   SOURCE    A release: a directory or an https:// URL
   --key     The minisign public key, instead of the one in this script
   --prefix  Install the archive into DIR, instead of the Debian package or /usr/local
   --file    Install this .deb, .tar.gz or executable, and check no signature
-  --sha256  The hash of that file, from a manifest that you have verified'
+  --sha256  The hash of that file, from a manifest that you have verified
+  --check   Install nothing, and print the checks of starling doctor as JSON'
 
 # CAUSE NEXT_STEP
 fail() {
@@ -38,10 +39,11 @@ has() { command -v "$1" >/dev/null 2>&1; }
 matches() { printf '%s\n' "$1" | grep -Eqx "$2"; }
 
 parse_arguments() {
-    source='' key='' prefix='' file='' sha256=''
+    source='' key='' prefix='' file='' sha256='' check=''
     while [ $# -gt 0 ]; do
         case $1 in
             -h | --help) printf '%s\n' "$USAGE" && exit ;;
+            --check) check=yes && shift && continue ;;
             --*=*) option=${1%%=*} value=${1#*=} ;;
             -*) option=$1 value=${2:-} && shift ;;
             *) option=SOURCE value=$1 ;;
@@ -106,6 +108,8 @@ choose_method() {
         fail "installing needs root" "Run this with sudo, or add --prefix \"\$HOME/.local\"."
     if [ "$kind" = deb ]; then prefix=/usr; else prefix=${prefix:-/usr/local}; fi
     target=${prefix%/}/bin/starling
+    [ "$kind" != archive ] || { has tar && has gzip; } ||
+        fail "this host lacks tar or gzip" "Install them, or use \`starling node add\` from another machine."
     [ ! -d "$target" ] || fail "$target is a directory" "Move it away."
 }
 
@@ -349,6 +353,10 @@ main() {
     cause=$(unpack 2>&1) ||
         fail "cannot unpack $file: $(printf '%s\n' "$cause" | head -n 3)" "Check the free disk space in $parent."
     check_binary
+    if [ -n "$check" ]; then
+        "$tree/bin/starling" --context=local --json doctor
+        return
+    fi
     if [ "$kind" = deb ]; then install_package; else install_files; fi
     printf 'Installed %s as %s.%s\n' "$version" "$target" "${note:+ $note}"
     report_other_copies

@@ -197,7 +197,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
                     .hint("run this command there, without --peer or --context")
                     .into(),
             ),
-            Command::Doctor { .. } | Command::Runtime { .. } => {
+            Command::Doctor(_) | Command::Runtime { .. } => {
                 Err(Complaint::new("local_only", "cannot check a host remotely")
                     .hint("run this command there, without --peer or --context")
                     .into())
@@ -218,13 +218,7 @@ fn dispatch(cli: Cli, out: Output) -> Result<u8, Failed> {
         Command::Agent(args) => up::agent(args, &places),
         Command::AgentStart(args) => up::agent_start(args, &places),
         Command::Service(command) => service::run(command, &places, out),
-        Command::Doctor { peers } => {
-            if peers {
-                doctor::run_on_peers(&places, out)
-            } else {
-                doctor::run(&places, out)
-            }
-        }
+        Command::Doctor(args) => doctor::run(args, &places, out),
         Command::DialStdio => block_on(crate::client::stdio::relay(places.socket_to_ask())),
         Command::Backup(BackupArgs { file: Some(file), command: None }) => {
             block_on(backup::back_up(&file, &places, out))
@@ -349,7 +343,7 @@ async fn ask(command: Command, client: &mut Client, out: Output) -> Result<u8, F
         | Command::Login(_)
         | Command::Context { .. }
         | Command::Restore(_)
-        | Command::Doctor { .. }
+        | Command::Doctor(_)
         | Command::DialStdio
         | Command::Runtime { .. }
         | Command::Demo { .. }

@@ -109,7 +109,8 @@ impl Reach {
 
     /// Where this node itself is reached.
     pub(crate) fn own(&self) -> impl Iterator<Item = &Multiaddr> {
-        self.told.iter().chain(&self.announced)
+        // Tokens and relays keep only the first addresses.
+        self.announced.iter().chain(self.told.iter().filter(|own| !self.announced.contains(own)))
     }
 
     /// Where sockets of this node listen.

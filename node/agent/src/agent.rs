@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub(crate) mod flaws;
+pub(crate) mod stop_order;
 pub(crate) mod stream;
 pub(crate) mod symptoms;
 
@@ -41,6 +42,7 @@ pub(crate) struct Handles {
     /// Who has last changed the jobs or values of each project through this node, until its history has that.
     pub(crate) project_actors: Mutex<BTreeMap<ProjectName, String>>,
     pub(crate) facts: Facts,
+    pub(crate) shared_listeners: tokio::sync::watch::Sender<SharedListeners>,
     /// Owns what outlives a request, such as a log being followed.
     pub(crate) tasks: TaskTracker,
     /// Cancelled when the agent shuts down.
@@ -53,6 +55,16 @@ impl std::ops::Deref for Agent {
     fn deref(&self) -> &Handles {
         &self.0
     }
+}
+
+/// The listeners that this node has from the cluster's settings, by protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SharedListeners {
+    pub(crate) open: BTreeMap<String, std::net::SocketAddr>,
+    /// Why it cannot open the others.
+    pub(crate) failed: BTreeMap<String, String>,
+    /// The PEM certificate chain, once one has used TLS.
+    pub(crate) certificate: Option<String>,
 }
 
 /// What does not change while an agent runs.
@@ -74,11 +86,13 @@ pub(crate) struct Facts {
     pub(crate) cluster: ClusterId,
     /// Where it listens.
     pub(crate) addresses: Vec<String>,
+    /// The values of `--advertise`.
+    pub(crate) advertised: Vec<std::net::IpAddr>,
     /// Where operators reach it, as `host:port`.
     pub(crate) operator_addresses: Vec<String>,
-    /// Its TCP listeners, by protocol.
+    /// The TCP listeners of its own flags, by protocol.
     pub(crate) listeners: BTreeMap<String, std::net::SocketAddr>,
-    /// The PEM certificate chain of the HTTPS listeners.
+    /// The PEM certificate chain, if one of those uses TLS.
     pub(crate) certificate: Option<String>,
     /// Where its mirror daemon listens, or why it cannot run one.
     pub(crate) mirror_listener: Result<std::net::SocketAddr, String>,
@@ -109,9 +123,22 @@ impl Agent {
             pre_stops: PreStops::default(),
             project_actors: Mutex::default(),
             facts,
+            shared_listeners: tokio::sync::watch::Sender::default(),
             tasks: TaskTracker::new(),
             stop,
         }))
+    }
+
+    /// All open TCP listeners, by protocol.
+    pub(crate) fn listeners(&self) -> BTreeMap<String, std::net::SocketAddr> {
+        let shared = self.shared_listeners.borrow().open.clone();
+        self.facts.listeners.clone().into_iter().chain(shared).collect()
+    }
+
+    /// The PEM certificate chain of the HTTPS listeners.
+    pub(crate) fn certificate(&self) -> Option<String> {
+        let shared = || self.shared_listeners.borrow().certificate.clone();
+        self.facts.certificate.clone().or_else(shared)
     }
 
     /// The caller of what the agent does by itself.

@@ -19,10 +19,10 @@ mod steps;
 mod unsent;
 mod wiring;
 
-pub use self::listeners::{TcpListeners, TcpOptions};
+pub use self::listeners::{TcpListeners, TcpOptions, TcpRequest};
 
 use std::collections::BTreeMap;
-use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -65,6 +65,8 @@ pub struct Options {
     pub name: String,
     /// Where members reach it.
     pub listen: Vec<SocketAddr>,
+    /// Addresses that lead to it, although no interface has them.
+    pub advertise: Vec<IpAddr>,
     /// Where operators reach it from afar.
     pub operator_listen: Option<SocketAddr>,
     /// The TCP listeners to open.
@@ -103,6 +105,16 @@ impl Options {
         self.operator_listen.unwrap_or_else(|| crate::event_loop::default_address(&self.listen))
     }
 
+    /// The advertised addresses with the members' port, as multiaddrs.
+    fn announced(&self) -> Vec<String> {
+        let port = self.listen.first().map_or(0, SocketAddr::port);
+        let both = |ip: &IpAddr| {
+            let host = format!("/ip{}/{ip}", if ip.is_ipv4() { 4 } else { 6 });
+            [format!("{host}/udp/{port}/quic-v1"), format!("{host}/tcp/{port}")]
+        };
+        self.advertise.iter().flat_map(both).collect()
+    }
+
     /// Waits until the last start of this process has left its ports.
     async fn wait_for_ports(&self) {
         let all: Vec<_> = self.listen.iter().copied().chain([self.operator_address()]).collect();
@@ -123,10 +135,15 @@ const PORTS_KEPT_FOR: Duration = Duration::from_secs(5);
 const PORTS_TRIED_EVERY: Duration = Duration::from_millis(20);
 
 /// Where operators can reach this host, for their tokens: the members' hosts with the operators' port.
-fn operator_addresses(operators: &quinn::Endpoint, members: &[String]) -> Vec<String> {
+fn operator_addresses(
+    operators: &quinn::Endpoint,
+    members: &[String],
+    advertised: &[IpAddr],
+) -> Vec<String> {
     let Ok(bound) = operators.local_addr() else { return Vec::new() };
     if !bound.ip().is_unspecified() {
-        return vec![bound.to_string()];
+        let all = advertised.iter().map(|ip| SocketAddr::new(*ip, bound.port())).chain([bound]);
+        return all.map(|address| address.to_string()).collect();
     }
     let hosts = members.iter().filter_map(|address| {
         let mut parts = address.split('/').skip(1);
@@ -136,8 +153,8 @@ fn operator_addresses(operators: &quinn::Endpoint, members: &[String]) -> Vec<St
             (_, host) => Some(format!("{host}:{}", bound.port())),
         }
     });
-    let unique: std::collections::BTreeSet<_> = hosts.collect();
-    unique.into_iter().collect()
+    let mut seen = std::collections::BTreeSet::new();
+    hosts.filter(|host| seen.insert(host.clone())).collect()
 }
 
 /// What a start is for.
@@ -246,12 +263,18 @@ async fn start_behind(
         tombstones: gossip_core::checkpoint::TOMBSTONES_KEPT,
         data: options.data.clone(),
         listen: options.listen.clone(),
-        announce: Vec::new(),
+        announce: options.announced(),
         mdns: options.mdns,
     };
     let node = key.id();
     let operators = (frontend.bind_operators)(options.operator_address(), &key)?;
-    let tcp = (frontend.bind_tcp)(options)?;
+    let tcp_request = TcpRequest {
+        data: options.data.clone(),
+        name: options.name.clone(),
+        options: options.tcp.clone(),
+        open: BTreeMap::new(),
+    };
+    let tcp = (frontend.bind_tcp)(&tcp_request)?;
     let gossip = gossip::start(config, key.clone(), purpose).await.map_err(|e| complain(&e))?;
     let (known, over) = known_tasks(&gossip, node);
     let (runtime, over) = open_runtime(&options.data, over).await?;
@@ -357,8 +380,9 @@ async fn start_behind(
         name: options.name.clone(),
         data: options.data.clone(),
         cluster,
-        operator_addresses: operator_addresses(&operators, &addresses),
+        operator_addresses: operator_addresses(&operators, &addresses, &options.advertise),
         addresses,
+        advertised: options.advertise.clone(),
         certificate: tcp.certificate.clone(),
         listeners: tcp.addresses.clone(),
         reserved_memory: options.reserved_memory,
@@ -368,7 +392,7 @@ async fn start_behind(
     };
     let stop = CancellationToken::new();
     let socket_path = options.socket.clone();
-    let listeners = steps::Listeners { socket, socket_path, operators, tcp, frontend };
+    let listeners = steps::Listeners { socket, socket_path, operators, tcp, tcp_request, frontend };
     Ok(steps::Running::new(parts, facts, listeners, stop))
 }
 
@@ -473,7 +497,7 @@ pub struct Frontend {
         fn(SocketAddr, &gossip_core::sign::Key) -> Result<quinn::Endpoint, Complaint>,
     /// Starts serving both listeners, and returns at once.
     pub start: fn(&Service, tokio::net::UnixListener, quinn::Endpoint),
-    pub bind_tcp: fn(&Options) -> Result<TcpListeners, Complaint>,
+    pub bind_tcp: fn(&TcpRequest) -> Result<TcpListeners, Complaint>,
     /// Starts serving the executor API, and returns at once.
     pub serve_executors: fn(&Service, tokio::net::TcpListener),
     /// Starts serving the Kubernetes API to pods, with this PEM certificate and key.

@@ -11,6 +11,7 @@ pub mod launch;
 #[cfg(test)]
 pub(crate) mod mock_server;
 pub(crate) mod paths;
+pub mod programs;
 pub mod systemd;
 pub(crate) mod tls;
 pub mod usage;

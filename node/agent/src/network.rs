@@ -43,7 +43,7 @@ use runtime::net::overlay::{Status, public_key};
 use starling_core::problems::{Code, Condition};
 use tokio::time::Instant;
 
-pub(crate) use self::ports::{check_conflicts, check_entrances};
+pub(crate) use self::ports::{check_conflicts, check_entrances, check_listeners};
 
 use self::cache::Cache;
 use self::directory::Directory;
@@ -102,7 +102,12 @@ impl NetworkManager {
         let (name, seen) = (&self.agent.facts.name, locked(&self.hub.seen));
         let bridge = self.agent.runtime.network_warnings();
         let bridge = bridge.into_iter().map(|warning| fault(name, warning));
-        bridge.chain(seen.faults.clone()).chain(seen.acme_failures.clone()).collect()
+        bridge.chain(seen.faults.clone()).collect()
+    }
+
+    /// Why routes lack a certificate. All nodes find the same.
+    pub(crate) fn missing_certificates(&self) -> Vec<Condition> {
+        locked(&self.hub.seen).missing_certificates.clone()
     }
 
     /// The first of these ingress ports that another program of this host has, as of now.
@@ -158,8 +163,7 @@ struct Seen {
     name_server: Option<Ipv4Addr>,
     has_services: bool,
     faults: Vec<Condition>,
-    /// Why certificates are missing.
-    acme_failures: Vec<Condition>,
+    missing_certificates: Vec<Condition>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -242,7 +246,9 @@ pub(crate) fn start(manager: &NetworkManager) {
     manager.hub.resolvers.adopt(&manager.agent.facts.data);
     let stop = || manager.agent.stop.clone();
     manager.agent.tasks.spawn(stop().run_until_cancelled_owned(follow(manager.clone())));
-    manager.agent.tasks.spawn(stop().run_until_cancelled_owned(acme::run(manager.clone())));
+    manager.agent.tasks.spawn(
+        stop().run_until_cancelled_owned(Box::pin(certificates::renewal::run(manager.clone()))),
+    );
     manager.agent.tasks.spawn(stop().run_until_cancelled_owned(liveness::run(manager.clone())));
 }
 

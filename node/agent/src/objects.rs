@@ -2,8 +2,10 @@
 //!
 //! Values are decrypted outside the event loop, for one use. They must never be logged or cached.
 
+pub(crate) mod authority;
 pub(crate) mod commands;
 mod commits;
+pub(crate) mod defaults;
 pub(crate) mod delivery;
 pub(crate) mod keyed;
 pub(crate) mod projects;

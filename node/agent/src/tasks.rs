@@ -13,7 +13,6 @@ pub(crate) mod provided;
 pub(crate) mod remains;
 pub(crate) mod sandbox;
 pub(crate) mod shares;
-pub(crate) mod stop_order;
 pub(crate) mod tmpfs_volumes;
 
 use std::net::SocketAddr;

@@ -249,3 +249,17 @@ pub fn restricting_option(name: &str, value: &str, is_internal: bool) -> Option<
         _ => None,
     }
 }
+
+/// `POST /v1/certificates/retry`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RetryCertificates {
+    /// Without one, all host names whose certificate is missing or due.
+    pub host: Option<String>,
+}
+
+/// The host names that have got a certificate.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct IssuedCertificates {
+    pub hosts: Vec<String>,
+}

@@ -226,6 +226,10 @@ impl Core {
             }
             Input::Stock(stock) => self.worker.bidding.set_stock(stock),
             Input::Software(software) => self.cluster.report_software(software, &mut self.outbox),
+            Input::Listeners(all) => {
+                self.cluster.report(all, |card| &mut card.listeners, &mut self.outbox)
+            }
+            Input::Lacks(all) => self.cluster.report(all, |card| &mut card.lacks, &mut self.outbox),
             Input::Overlay(report) => self.cluster.report_overlay(*report, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {
                 self.with_allocations(|it, cx, out| it.fetched(cx, now, &id, of, is_here, out))

@@ -159,6 +159,10 @@ pub enum Input {
     Overlay(Box<gossip_core::overlay::OverlayReport>),
     /// For the card.
     Software(Box<gossip_core::upgrade::Software>),
+    /// For the card: the open listeners, by protocol.
+    Listeners(std::collections::BTreeMap<String, std::net::SocketAddr>),
+    /// For the card.
+    Lacks(Box<[gossip_core::fact::Lack]>),
     /// The fetch of an image ahead of an update is over.
     Fetched {
         /// Whose successor needs it.

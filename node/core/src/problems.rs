@@ -114,6 +114,7 @@ codes! {
     VolumeDegraded "volume_degraded" Warning 15,
     VolumeFilling "volume_filling" Warning 0,
     NoFailover "no_failover" Warning 30,
+    RequirementMissing "requirement_missing" Warning 0,
     TiebreakerFailing "tiebreaker_failing" Warning 0,
     RebootHalted "reboot_halted" Warning 0,
     BackupFailed "backup_failed" Warning 0,

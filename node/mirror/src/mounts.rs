@@ -23,6 +23,7 @@ use crate::storage::{IMAGE, superblock};
 use crate::store::{DEVICE, or_absent};
 use crate::{Client, Store, Usage};
 
+/// What a host needs to keep a copy, each with its package.
 const PROGRAMS: [(&str, &str); 6] = [
     ("mke2fs", "e2fsprogs"),
     ("e2fsck", "e2fsprogs"),

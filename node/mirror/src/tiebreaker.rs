@@ -61,6 +61,9 @@ pub struct S3Address {
     pub key_id: String,
     pub key: Secret<String>,
     pub token: Option<Secret<String>>,
+    /// The daemon's environment takes precedence.
+    #[serde(default)]
+    pub proxies: runtime::http::Proxies,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +87,8 @@ struct Watch {
     incarnation: Option<Incarnation>,
     /// Since when it fails, and why.
     failure: Option<(Millis, String)>,
-    /// Zero until it has passed a check.
-    next_check: Millis,
+    /// `None` until it has passed a check.
+    next_check: Option<Millis>,
 }
 
 impl Tiebreaker {
@@ -102,7 +105,7 @@ impl Tiebreaker {
                 store: Store::new(settings.clone(), |address| self.host.open_store(address)).into(),
                 incarnation: None,
                 failure: None,
-                next_check: 0,
+                next_check: None,
             });
             self.changed.notify_one();
         }
@@ -121,20 +124,23 @@ impl Tiebreaker {
 
     /// A failed vote may mean that the store no longer takes writes, which only a check shows.
     pub(crate) fn check_soon(&self) {
-        locked(&self.watch).iter_mut().for_each(|watch| watch.next_check = watch.next_check.min(1));
+        locked(&self.watch)
+            .iter_mut()
+            .for_each(|watch| watch.next_check = watch.next_check.and(Some(0)));
     }
 
     /// `None` unless the store has passed its check.
     pub(crate) fn register(&self, volume: u64, question: &Question<NodeId>) -> Option<Register> {
         let watch = locked(&self.watch);
-        let watch = watch.as_ref().filter(|watch| watch.next_check > 0)?;
+        let watch = watch.as_ref().filter(|watch| watch.next_check.is_some())?;
         Some(Register::new(Arc::clone(&watch.store), volume, question))
     }
 
     async fn run(self: Arc<Self>) {
         loop {
-            let due =
-                |watch: &Watch| (Arc::clone(&watch.store), self.host.now() >= watch.next_check);
+            let due = |watch: &Watch| {
+                (Arc::clone(&watch.store), Some(self.host.now()) >= watch.next_check)
+            };
             let Some((store, checks)) = locked(&self.watch).as_ref().map(due) else {
                 self.changed.notified().await;
                 continue;
@@ -165,7 +171,7 @@ impl Watch {
                     tracing::info!(incarnation, "the tie-breaker works");
                 }
                 self.failure = None;
-                self.next_check = if has_checked { now + CHECK_EVERY } else { self.next_check };
+                self.next_check = has_checked.then_some(now + CHECK_EVERY).or(self.next_check);
                 return READ_EVERY;
             }
             Err(error) => error,
@@ -178,7 +184,7 @@ impl Watch {
         let is_unfit = error.kind() == io::ErrorKind::Unsupported;
         if is_unfit || now >= since + LOST_AFTER {
             // Another server may answer at its address later.
-            (self.incarnation, self.next_check) = (None, 0);
+            (self.incarnation, self.next_check) = (None, None);
         }
         match self.incarnation {
             Some(_) => RETRY_AFTER,

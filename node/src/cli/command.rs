@@ -380,11 +380,7 @@ pub(super) enum Command {
     /// Check this host's configuration and suggest fixes
     #[command(after_help = "Examples:\n  starling doctor\n  \
         starling doctor --json | jq -r '.findings[] | select(.state != \"ok\") | .fix'")]
-    Doctor {
-        /// Instead, test the ports between this node and the other members
-        #[arg(long)]
-        peers: bool,
-    },
+    Doctor(super::host::doctor::DoctorArgs),
     /// Inspect this host's container runtime
     #[command(
         hide = true,

@@ -16,6 +16,7 @@ use std::{fs, io};
 
 use gossip_core::id::ClusterId;
 use gossip_core::slot::check_name;
+use starling_api::remote::SshAddress;
 use starling_api::types::Complaint;
 use starling_core::view::{Listing, NodeView};
 
@@ -182,8 +183,34 @@ pub(super) fn prefer(url: &String) -> Result<(), Complaint> {
     Ok(())
 }
 
+/// Adds a new member to the contexts of its cluster: its SSH address to those that use SSH, and its
+/// DNS name, which outlasts its address, to an operator's.
+pub(crate) fn remember(
+    cluster: ClusterId,
+    host: &SshAddress,
+    name: Option<&str>,
+) -> Result<(), Complaint> {
+    for (saved, context) in all()? {
+        let Some(mut context) = context.ok().filter(|own| own.cluster() == cluster) else {
+            continue;
+        };
+        let (known, new) = match &mut context {
+            Context::Operator(login) => (&mut login.addresses, name.map(str::to_owned)),
+            Context::Endpoints { endpoints, .. } => {
+                let uses_ssh = endpoints.urls.iter().any(|url| url.starts_with("ssh://"));
+                (&mut endpoints.urls, uses_ssh.then(|| format!("ssh://{host}")))
+            }
+        };
+        if let Some(new) = new.filter(|new| !known.contains(new)) {
+            known.push(new);
+            context.save(&path_of(&saved)?)?;
+        }
+    }
+    Ok(())
+}
+
 /// Where a member takes operators unless it has `--operator-listen`: one port above its own.
-fn operator_addresses(node: &NodeView) -> Vec<SocketAddr> {
+pub(crate) fn operator_addresses(node: &NodeView) -> Vec<SocketAddr> {
     let parse = |address: &String| {
         let parts: Vec<_> = address.split('/').collect();
         let ["", "ip4" | "ip6", ip, "udp", port, ..] = parts[..] else { return None };
@@ -196,15 +223,15 @@ fn operator_addresses(node: &NodeView) -> Vec<SocketAddr> {
     all
 }
 
-/// Connects, and saves the addresses of the current members for the next command. It does nothing
-/// for a client that was given an address.
+/// Connects, and saves the addresses of the current members for the next command. A context thus
+/// follows its cluster to new addresses after one command with `--peer`.
 pub(crate) async fn learn_members(client: &mut Client) -> Result<(), Failed> {
     let Door::Peer(peer) = client.door().clone() else { return client.connect().await };
-    let Some(name) = peer.context.as_deref().filter(|_| peer.address.is_none()) else {
+    let Some(name) = peer.context.clone().or_else(|| latest(&directory().ok()?)) else {
         return Ok(());
     };
     let nodes: Listing<NodeView> = client.get("/v1/nodes").await?.parse()?;
-    let path = path_of(name)?;
+    let path = path_of(&name)?;
     let Context::Operator(mut login) = Context::load(&path)? else { return Ok(()) };
     // Each member's best address comes before any member's second one.
     let ranked =

@@ -57,6 +57,7 @@ impl Remote {
                 &format!("cluster {}", login.cluster.short()),
                 format!("no answer from {tried}"),
             )
+            .hint("check that a member runs, and that UDP port 7828 is open; if the members have new addresses, run `starling --peer ADDRESS status` once")
         }))
     }
 

@@ -62,14 +62,28 @@ pub(crate) struct Ssh {
     control: Option<TempDir>,
 }
 
-/// A command line that runs the script in `sh`, whatever the login shell or sudo's path is.
-pub(crate) fn in_shell(script: &str) -> String {
+/// One line from which `printf` makes the script again.
+pub(crate) fn escaped(script: &str) -> String {
     // csh and fish read some of these even inside quotes.
     let escape = |c: char| {
         if "\n!'\"\\$`%".contains(c) { format!("\\{:03o}", u32::from(c)) } else { c.into() }
     };
-    let script = String::from_iter(script.chars().map(escape));
+    script.chars().map(escape).collect()
+}
+
+/// A command line that runs the script in `sh`, whatever the login shell or sudo's path is.
+pub(crate) fn in_shell(script: &str) -> String {
+    let script = escaped(script);
     format!("sh -c 'PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; eval \"$(printf \"{script}\")\"'")
+}
+
+/// Where `ssh` connects to, after its configuration.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// Whether another host or a program makes the connection, and so resolves the name.
+    pub(crate) is_proxied: bool,
 }
 
 impl Ssh {
@@ -101,6 +115,18 @@ impl Ssh {
         })
     }
 
+    pub(crate) async fn destination(&self) -> Option<Destination> {
+        let output = self.command(&["-G"]).stdin(Stdio::null()).output().await.ok()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let value =
+            |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+        Some(Destination {
+            host: value("hostname")?.to_owned(),
+            port: value("port")?.parse().ok()?,
+            is_proxied: value("proxyjump").or(value("proxycommand")).is_some(),
+        })
+    }
+
     /// Fails if the connection did, whatever became of the command.
     pub(crate) fn check(&self, output: &Output) -> Result<(), Complaint> {
         if output.status.code().is_some_and(|code| code != SSH_FAILED) {
@@ -123,10 +149,11 @@ impl Drop for Ssh {
     }
 }
 
-/// The end of what a failed command printed.
+/// The end of what a failed command printed, on both streams.
 pub(crate) fn last_errors(output: &Output) -> String {
-    let text = String::from_utf8_lossy(&output.stderr);
-    let lines = Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty()));
+    let texts = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let lines = texts.iter().flat_map(|text| text.lines()).map(str::trim);
+    let lines = Vec::from_iter(lines.filter(|line| !line.is_empty()));
     match lines.len() {
         0 => output.status.to_string(),
         count => lines[count.saturating_sub(ERROR_LINES_MAX)..].join("\n"),

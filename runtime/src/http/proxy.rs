@@ -9,12 +9,12 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use if_addrs::IfAddr;
 use reqwest::Url;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{HttpError, literal_address};
 
 /// Proxy settings, with the keys of `proxies` in Docker's `daemon.json`.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Proxies {
     /// The proxy for plain HTTP servers. Empty means none.
@@ -36,11 +36,33 @@ impl Proxies {
     pub fn or_environment(self) -> Self {
         let read = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let variable = |name: &str| read(name).or_else(|| read(&name.to_lowercase()));
+        self.or(Self {
+            http_proxy: variable("HTTP_PROXY"),
+            https_proxy: variable("HTTPS_PROXY"),
+            no_proxy: variable("NO_PROXY"),
+        })
+    }
+
+    /// Fills unset values from others.
+    pub fn or(self, others: Self) -> Self {
         Self {
-            http_proxy: self.http_proxy.or_else(|| variable("HTTP_PROXY")),
-            https_proxy: self.https_proxy.or_else(|| variable("HTTPS_PROXY")),
-            no_proxy: self.no_proxy.or_else(|| variable("NO_PROXY")),
+            http_proxy: self.http_proxy.or(others.http_proxy),
+            https_proxy: self.https_proxy.or(others.https_proxy),
+            no_proxy: self.no_proxy.or(others.no_proxy),
         }
+    }
+
+    /// The environment variables that give another program these settings.
+    pub fn variables(self) -> impl Iterator<Item = (String, String)> {
+        let all = [
+            ("HTTP_PROXY", self.http_proxy),
+            ("HTTPS_PROXY", self.https_proxy),
+            ("NO_PROXY", self.no_proxy),
+        ];
+        let set = all.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        set.flat_map(|(name, value)| {
+            [(name.to_owned(), value.clone()), (name.to_lowercase(), value)]
+        })
     }
 
     /// The proxy for a URL. An invalid setting is an error, not a direct connection.

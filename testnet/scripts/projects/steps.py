@@ -39,7 +39,7 @@ def running(host: Host, project: Project) -> set[str]:
         task["labels"]["com.docker.compose.service"]
         for task in host.listed("tasks")
         if (task["state"], task.get("node_name")) == ("running", host.name)
-        and task["labels"].get("com.docker.compose.project") == project.name
+        and task.get("labels", {}).get("com.docker.compose.project") == project.name
     }
 
 

@@ -111,6 +111,9 @@ pub struct NodeCard {
     /// Its TCP listeners, by protocol.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, SocketAddr>,
+    /// What the cluster uses and this host lacks.
+    #[serde(default, skip_serializing_if = "<[Lack]>::is_empty")]
+    pub lacks: Box<[Lack]>,
     /// Its end of the cluster network, if it can have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Box<crate::overlay::OverlayCard>>,
@@ -123,6 +126,14 @@ pub struct NodeCard {
     /// `None` if it cannot upgrade itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub software: Option<Box<crate::upgrade::Software>>,
+}
+
+/// A program, device or port that a host lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lack {
+    /// It follows the node's name, as in "h2 has no restic, which backups need".
+    pub what: String,
+    pub fix: String,
 }
 
 impl NodeCard {
@@ -149,6 +160,7 @@ impl NodeCard {
             restoring: false,
             reservations: ResourceSet::default(),
             listeners: BTreeMap::new(),
+            lacks: Box::default(),
             overlay: None,
             mirror_port: None,
             witness: false,

@@ -84,6 +84,27 @@ pub fn tiebreaker_object() -> ObjectName {
     ObjectName::new(Kind::Tiebreaker, "", "")
 }
 
+impl crate::state::State {
+    /// Why each of these nodes cannot use the tie-breaker, by the node's name.
+    pub fn tiebreaker_errors(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<(&str, &str)> {
+        let is_set = self.version_of(&tiebreaker_object()).is_some();
+        let cards = self.nodes().filter(|(node, _)| is_set && is_meant(node));
+        let failing = cards.filter_map(|(_, card)| {
+            let mut reports = card.volumes.values().filter_map(|copy| copy.mirror.as_deref());
+            Some((&*card.name, reports.find_map(|own| own.tiebreaker_error.as_deref())?))
+        });
+        failing.collect()
+    }
+
+    /// How many of these nodes can vote for a volume, plus the tie-breaker if it works for them.
+    pub fn voters_among(&self, is_meant: impl Fn(&NodeId) -> bool) -> usize {
+        let has_tiebreaker = self.version_of(&tiebreaker_object()).is_some()
+            && self.tiebreaker_errors(&is_meant).is_empty();
+        let able = self.nodes().filter(|(node, card)| card.mirror_port.is_some() && is_meant(node));
+        able.count() + usize::from(has_tiebreaker)
+    }
+}
+
 /// Where its files are below `DATA/run/volumes`, while it is mounted.
 pub fn directory(id: u64) -> String {
     format!(".mirror-{id:016x}/data")

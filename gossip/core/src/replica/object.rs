@@ -55,7 +55,7 @@ pub enum Kind {
     Network,
     /// The cluster's [`OverlaySettings`](crate::overlay::OverlaySettings).
     Overlay,
-    /// An encrypted ACME account, or the certificate and key of the host that it is named after.
+    /// An encrypted ACME account or authority, or the certificate or the orders of a host name.
     Acme,
     /// A Kubernetes object, as JSON.
     Kubernetes,
@@ -91,6 +91,8 @@ pub enum Kind {
     Tiebreaker,
     /// The latest [`Reboot`](crate::reboot::Reboot), and the progress of each node.
     Reboot,
+    /// The encrypted listeners, registry settings and proxy of the nodes that have none of their own.
+    NodeDefaults,
 }
 
 impl Kind {
@@ -126,6 +128,7 @@ impl Kind {
             Self::Upgrade => "upgrade",
             Self::Tiebreaker => "tiebreaker",
             Self::Reboot => "reboot",
+            Self::NodeDefaults => "node-defaults",
         }
     }
 
@@ -141,6 +144,7 @@ impl Kind {
                 | Self::Backup
                 | Self::Alert
                 | Self::Tiebreaker
+                | Self::NodeDefaults
         )
     }
 }

@@ -115,6 +115,7 @@ impl Restic {
         let env = inherited
             .chain(own)
             .map(|(name, value)| (name.to_owned(), value))
+            .chain(crate::objects::defaults::own_proxies(agent).await?.variables())
             .chain(repository.env.clone())
             .collect();
         let is_local = backend == Backend::Path && relay.is_none();

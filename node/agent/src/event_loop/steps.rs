@@ -39,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::shutdown::Shutdown;
 use super::clock::Asleep;
+use super::listeners::Follower;
 use super::reports::Reports;
 use super::signals::Signals;
 use super::unsent::Unsent;
@@ -91,6 +92,7 @@ pub(crate) struct Listeners {
     pub(crate) socket_path: PathBuf,
     pub(crate) operators: quinn::Endpoint,
     pub(crate) tcp: super::TcpListeners,
+    pub(crate) tcp_request: super::TcpRequest,
     pub(crate) frontend: super::Frontend,
 }
 
@@ -176,7 +178,7 @@ impl Running {
         listeners: Listeners,
         stop: CancellationToken,
     ) -> Self {
-        let Listeners { socket, socket_path, operators, tcp, frontend } = listeners;
+        let Listeners { socket, socket_path, operators, tcp, tcp_request, frontend } = listeners;
         let mut effects = Vec::new();
         let now = Now { moment: crate::host::clock::moment(parts.origin), wall: wall_now() };
         let (state, found) = (parts.past.into_iter().collect(), (&parts.found, &parts.sidecars));
@@ -243,7 +245,11 @@ impl Running {
             running.tell_to_stop(Some(orphan), Duration::from_secs(10), None, None);
         }
         (frontend.start)(&service, socket, operators);
-        (tcp.start)(&service);
+        let agent = running.parts.agent.clone();
+        (tcp.start)(&service, &agent.stop);
+        let (own, bind) = (tcp_request, frontend.bind_tcp);
+        let follower = Follower { agent: agent.clone(), service: service.clone(), own, bind };
+        agent.tasks.spawn(agent.stop.clone().run_until_cancelled_owned(Box::pin(follower.run())));
         wiring::start(&running.parts, stock);
         running.parts.agent.tasks.spawn(wiring::serve(service, frontend, sockets));
         let here = running.here.clone();

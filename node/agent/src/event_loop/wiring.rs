@@ -113,6 +113,9 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
             .clone()
             .run_until_cancelled_owned(tasks::pod::refresh(parts.launcher.clone())),
     );
+    let requirements =
+        Box::pin(crate::monitoring::requirements::run(parts.agent.clone(), parts.backups.clone()));
+    tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(requirements));
     let reboots = Box::pin(crate::maintenance::run(parts.agent.clone()));
     tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(reboots));
     kubernetes::start(&parts.kubernetes);

@@ -18,6 +18,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Name;
 
+use super::tls::Validity;
+
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Host names and IP addresses.
@@ -129,9 +131,24 @@ impl Authority {
         Self::new(&Subject::of(pem)?.signer(), &Names::new(), key)
     }
 
-    /// A server's certificate and key, as PEM.
+    /// A listener's certificate and key, as PEM.
     pub fn issue(&self, names: &Names) -> Result<String, Failure> {
-        let (mut params, key) = (parameters("Starling listener", names)?, KeyPair::generate()?);
+        self.sign(parameters("Starling listener", names)?)
+    }
+
+    /// A route's certificate and key, as PEM. Apple's systems refuse one that lasts for years.
+    pub(crate) fn issue_for(&self, host: &str, validity: Validity) -> Result<String, Failure> {
+        let mut params = parameters("Starling route", &[host.to_owned()].into())?;
+        let at = |seconds: i64| {
+            rcgen::date_time_ymd(1970, 1, 1)
+                + std::time::Duration::from_secs(seconds.max(0).unsigned_abs())
+        };
+        (params.not_before, params.not_after) = (at(validity.from), at(validity.until));
+        self.sign(params)
+    }
+
+    fn sign(&self, mut params: CertificateParams) -> Result<String, Failure> {
+        let key = KeyPair::generate()?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         Ok(params.signed_by(&key, &self.issuer())?.pem() + &key.serialize_pem())
     }

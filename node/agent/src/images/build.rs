@@ -2,6 +2,8 @@
 //!
 //! Base images that the cluster has are handed to the builder, so that no registry is needed.
 
+mod builder;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -17,6 +19,8 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
+
+pub use self::builder::Builder;
 
 /// The cluster's images, as the caller reaches them.
 pub trait Store {
@@ -44,46 +48,11 @@ pub struct Printed {
     pub is_stderr: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Builder {
-    Buildah,
-    Docker,
-    BuildKit,
-}
-
 fn failed(why: impl ToString) -> Complaint {
     Complaint::new("build_failed", "the image was not built").because(why)
 }
 
 impl Builder {
-    fn program(self) -> &'static str {
-        match self {
-            Self::Buildah => "buildah",
-            Self::Docker => "docker",
-            Self::BuildKit => "buildctl",
-        }
-    }
-
-    async fn find() -> Result<Self, Complaint> {
-        for (builder, probe) in
-            [(Self::Buildah, "--version"), (Self::Docker, "info"), (Self::BuildKit, "du")]
-        {
-            if builder.quietly(&[probe]).await.is_ok() {
-                return Ok(builder);
-            }
-        }
-        let complaint = Complaint::new("no_builder", "there is no image builder on this host");
-        Err(complaint
-            .because("buildah is not installed, and no Docker or BuildKit daemon answers")
-            .hint("install Buildah, for example with `apt install buildah`"))
-    }
-
-    fn command(self) -> Command {
-        let mut command = Command::new(self.program());
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        command
-    }
-
     async fn quietly(self, arguments: &[&str]) -> Result<(), Complaint> {
         let output = self.command().args(arguments).output().await.map_err(failed)?;
         let said = || {
@@ -209,6 +178,7 @@ impl Builder {
 /// given up when that is closed.
 pub async fn run(
     build: &Build,
+    builder: Option<Builder>,
     store: &mut impl Store,
     output: &mpsc::Sender<Printed>,
 ) -> Result<Built, Complaint> {
@@ -217,7 +187,7 @@ pub async fn run(
         .iter()
         .map(|tag| tag.parse::<Reference>().map_err(|bad| failed(format!("{tag}: {bad}"))));
     let name = names.collect::<Result<Vec<_>, _>>()?.first().map(ToString::to_string);
-    let builder = Builder::find().await?;
+    let (builder, mut command) = Builder::find(builder).await?;
     let directory = tempfile::Builder::new()
         .prefix("starling-build-")
         .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
@@ -249,8 +219,7 @@ pub async fn run(
     if builder == Builder::Buildah {
         arguments.splice(1..1, runtime_flag().await.map(OsString::from));
     }
-    let mut child = builder
-        .command()
+    let mut child = command
         .args(arguments)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -268,8 +237,16 @@ pub async fn run(
     }
     let status = child.wait().await.map_err(failed)?;
     if !status.success() {
-        return Err(failed(format!("{} ended with {status}", builder.program()))
-            .hint("see its output above"));
+        let hint = match builder {
+            Builder::Buildah => {
+                "see its output above. Buildah lacks some of BuildKit's Dockerfile features; for \
+                 those, run a Docker or BuildKit daemon and use `--builder docker` or `--builder buildkit`"
+            }
+            Builder::Docker | Builder::BuildKit => {
+                "see its output above; --builder selects another builder"
+            }
+        };
+        return Err(failed(format!("{} ended with {status}", builder.program())).hint(hint));
     }
     let id = tokio::fs::read_to_string(id_file).await.unwrap_or_default();
     let id = id.trim().trim_start_matches("sha256:");

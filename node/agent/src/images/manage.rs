@@ -151,7 +151,7 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             "the registry is overloaded or is rate-limiting this node",
             Some(
                 "try again later, log in for a higher limit (docker login, as the agent's user), \
-                 or set \"mirrors\" in registries.json in the node's data directory",
+                 or add a mirror with `starling cluster configure --registry-mirror`",
             ),
         ),
         ImageError::Registry(
@@ -161,7 +161,7 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             "registry",
             "the registry cannot be reached through the proxy",
             Some(
-                "check HTTPS_PROXY, HTTP_PROXY and NO_PROXY in the agent's environment, and \
+                "check `starling cluster settings`, HTTPS_PROXY, HTTP_PROXY and NO_PROXY in the agent's environment, and \
                  \"proxies\" in registries.json in the node's data directory",
             ),
         ),
@@ -170,8 +170,8 @@ pub(crate) fn failed(error: &ImageError) -> ServiceError {
             "registry",
             "the registry cannot be used",
             Some(
-                "registries.json in the node's data directory configures registry access: \
-                 \"mirrors\", \"plain\", \"proxies\", \"authorities\"",
+                "`starling cluster configure` has --registry-ca, --plain-registry, --registry-mirror \
+                 and --proxy; registries.json in a node's data directory overrides them",
             ),
         ),
         ImageError::CalledOff => {

@@ -15,6 +15,7 @@ use runtime::image::{
 use starling_api::text::chain;
 
 use super::{ImageManager, Outlet, in_store};
+use crate::objects::defaults;
 
 pub(crate) use self::pulls::{Pull, PullRequest, Pulled, Pulls, Tagging, pull, pull_manifests};
 pub(crate) use self::secrets::PullSecrets;
@@ -92,7 +93,14 @@ async fn options(manager: &ImageManager) -> Result<RegistryOptions, ImageError> 
     let data = manager.agent.facts.data.clone();
     let mut options: RegistryOptions =
         in_store(manager, move |_| Ok(registries::options(&data)?)).await?;
-    // The node's own credentials take precedence.
+    // The node's own settings and credentials take precedence.
+    let shared = defaults::read(&manager.agent).await.unwrap_or_default();
+    options.proxies = options.proxies.or(defaults::proxies(&shared));
+    options.mirrors = shared.registry_mirrors.into_iter().chain(options.mirrors).collect();
+    options
+        .speak
+        .extend(shared.plain_registries.into_iter().map(|host| (host, image::Speak::Plain)));
+    options.certificates = shared.registry_ca;
     for (host, credential) in crate::objects::registry_credentials(&manager.agent).await {
         options.credentials.entry(host).or_insert(credential);
     }

@@ -72,9 +72,15 @@ fn sides(core: &Core, job: &JobId, intent: &JobIntent) -> Vec<Side> {
 
 /// Concurrent versions of these kinds are merged or equivalent, so nobody has to choose one.
 fn needs_decision(object: &Object) -> bool {
-    let automatic =
-        [Kind::Framework, Kind::Retained, Kind::Project, Kind::Revision, Kind::AlertState]
-            .map(Kind::as_str);
+    let automatic = [
+        Kind::Framework,
+        Kind::Retained,
+        Kind::Project,
+        Kind::Revision,
+        Kind::AlertState,
+        Kind::Acme,
+    ]
+    .map(Kind::as_str);
     object.has_conflict() && object.heads().any(|(_, it)| !automatic.contains(&&*it.object.kind))
 }
 

@@ -23,7 +23,6 @@ use crate::host::clock::wall_now;
 use crate::host::launch::naming::short;
 use crate::objects::values;
 use crate::store::{Interest, Reader};
-use crate::volumes::mirrors::tiebreaker;
 
 const STEP_EVERY: Duration = Duration::from_millis(500);
 /// What a node knows right after its start is from before it, and a concurrent request may yet win.
@@ -32,6 +31,8 @@ const SETTLES_MS: u64 = 3_000;
 const MOVES_WITHIN_MS: u64 = 120_000;
 /// Otherwise the reboot halts before the drain stops anything.
 const NEVER_MS: u64 = 7 * 86_400_000;
+/// How long a host may keep running after `reboot`.
+const GOES_DOWN_WITHIN_MS: u64 = 120_000;
 
 enum Action {
     /// Until the request or another node's progress changes.
@@ -235,7 +236,7 @@ fn decide(
 
 /// Whether a reboot that was begun should have happened by now.
 fn is_old(own: &Progress, now: Now) -> bool {
-    now.wall.0.abs_diff(own.since.0) > MOVES_WITHIN_MS
+    now.wall.0.abs_diff(own.since.0) > GOES_DOWN_WITHIN_MS
 }
 
 fn reboot_obstacle(reader: Reader<'_>, reboot: &Reboot, moved: &BTreeSet<JobId>) -> Option<String> {
@@ -271,11 +272,7 @@ fn reboot_obstacle(reader: Reader<'_>, reboot: &Reboot, moved: &BTreeSet<JobId>)
 
 fn recovery_obstacle(core: &Core) -> Option<String> {
     let me = core.me();
-    let can_vote = core
-        .state()
-        .nodes()
-        .filter(|(node, card)| card.mirror_port.is_some() && !core.is_lost(node));
-    let has_majority = can_vote.count() + usize::from(tiebreaker::is_working(core)) > 2;
+    let has_majority = core.state().voters_among(|node| !core.is_lost(node)) > 2;
     volume_reports(core).into_iter().find_map(|(name, own)| {
         own.holders.get(&me).or(own.voters.get(&me))?;
         let is_stale = own.holders.contains(&me) && !own.in_sync.contains(&me);

@@ -5,6 +5,7 @@
 mod alerts;
 pub(crate) mod host_usage;
 mod problems;
+pub(crate) mod requirements;
 mod syslog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -141,8 +141,9 @@ impl Problems {
         };
         let (now, host, mut cluster, certificates) = self.agent.store.read(read).await?;
         cluster.extend(observer.expiries.conditions(certificates, &self.agent.facts.key));
+        cluster.extend(self.network.missing_certificates());
         let host = host
-            .conditions(&self.agent.facts, now.wall)
+            .conditions(&self.agent, now.wall)
             .into_iter()
             .chain(self.network.conditions())
             .chain(self.volumes.filling().await?)

@@ -1,72 +1,41 @@
-//! Obtains and renews the certificates of routes with `tls=acme`.
+//! Orders one certificate from an ACME server, with the HTTP-01 challenge.
 //!
-//! The account and the certificates are encrypted objects, so every node has them and can answer
-//! the HTTP-01 challenge. The members are ranked for each host name; a later one orders only if
-//! the certificate is still missing after a delay. No election is needed, because an order that is
-//! made twice only issues two valid certificates.
+//! The account is an encrypted object, so every node has it and can answer the challenge.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_core::container::{Route, Tls};
 use gossip_core::id::ContentHash;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::OverlaySettings;
-use gossip_core::rendezvous;
 use http_body_util::BodyExt as _;
 use instant_acme::{
     Account, AccountBuilder, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse,
-    ChallengeType, HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
+    ChallengeType, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use runtime::http::{Client, Proxies, retry_after};
+use runtime::http::{Client, Proxies, Trust, retry_after};
 use serde::{Deserialize, Serialize};
-use starling_api::frameworks::document::{Collection, Content};
-use starling_api::frameworks::kubernetes::Resource;
 use starling_api::text::chain;
-use starling_core::problems::{Code, Condition};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::directory::{container, stored};
+use super::certificates::schedule::{Failed, Stage};
+use super::certificates::store;
+use super::directory::stored;
 use super::{NetworkManager, locked};
-use crate::error::Gone;
-use crate::host::clock::wall_now;
-use crate::host::tls::{self, Validity};
-use crate::objects::StoredValue;
-use crate::objects::write::store_managed;
-use crate::store::Reader;
+use crate::host::authority::Failure;
+use crate::host::tls;
+use crate::objects::defaults::own_proxies;
 
-const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// How long each member waits for the one ranked before it.
-const TURN: Duration = Duration::from_secs(120);
-/// Let's Encrypt allows five failed validations of a name in an hour.
-const RETRY_FIRST: Duration = Duration::from_secs(15);
-const RETRY_FACTOR: u32 = 4;
-const RETRY_MAX: Duration = Duration::from_secs(3600);
 /// A longer `Retry-After` is cut to this, so that a wrong one cannot let a certificate expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
-const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// For a new account's thumbprint to reach the proxies of all nodes.
 const SPREAD_FOR: Duration = Duration::from_secs(3);
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Certificate {
-    directory: String,
-    /// Seconds since 1970.
-    renew_at: i64,
-    /// The chain and the private key.
-    pub(super) pem: String,
-}
-
-impl Certificate {
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
-    }
-}
+const CHECK_WITHIN: Duration = Duration::from_secs(4);
+/// A new route's port may not be open yet.
+const CHECKS_PER_ORDER: usize = 2;
 
 #[derive(Serialize, Deserialize)]
 struct StoredAccount {
@@ -86,144 +55,9 @@ pub(super) fn account_object(settings: &OverlaySettings) -> ObjectName {
     )
 }
 
-/// The object that holds the certificate of a route.
-pub(super) fn certificate_of(route: &Route, namespace: &str) -> Option<ObjectName> {
-    Some(match route.tls.as_ref()? {
-        Tls::Acme => certificate_object(&route.host),
-        Tls::Secret(name) => ObjectName::new(Kind::Secret, namespace, name),
-    })
-}
-
-fn certificate_object(host: &str) -> ObjectName {
-    ObjectName::new(Kind::Acme, "certificate", host)
-}
-
-/// A host name whose certificate is missing or due.
-struct Attempts {
-    next: Instant,
-    pause: Duration,
-    failure: Option<String>,
-}
-
-/// The routes of all services, running containers and Ingresses, with their namespaces.
-pub(super) fn routes(
-    Reader { core, documents, .. }: Reader<'_>,
-) -> impl Iterator<Item = (&str, Route)> {
-    let ingresses =
-        documents.list(Collection::Kubernetes(Resource::Ingress), None).flat_map(move |ingress| {
-            let rules =
-                if let Content::Routes { rules, .. } = &ingress.content { &rules[..] } else { &[] };
-            super::selectors::proxied(core, &ingress.namespace, rules)
-                .map(|rule| (ingress.namespace.as_str(), rule.route))
-        });
-    let state = core.state();
-    let batches = state
-        .all_claims()
-        .filter(|(_, claim)| claim.address.is_some())
-        .filter_map(|(_, claim)| state.spec(&claim.generation.spec));
-    state
-        .services()
-        .map(|(_, spec)| spec)
-        .chain(batches)
-        .flat_map(|spec| {
-            let routes = container(spec).into_iter().flat_map(|own| &own.networking.routes);
-            routes.map(move |route| (spec.namespace.as_str(), route.clone()))
-        })
-        .chain(ingresses)
-}
-
-/// Each host name with this node's rank for it and its stored certificate.
-fn hosts(
-    reader @ Reader { core, .. }: Reader<'_>,
-) -> BTreeMap<String, (usize, Option<StoredValue>)> {
-    let mut all = BTreeMap::new();
-    for (_, route) in routes(reader) {
-        if route.tls == Some(Tls::Acme) && !all.contains_key(&route.host) {
-            let able = core.role_candidates(|card| card.overlay.is_some());
-            // One ranking for all names, so that one node creates the account.
-            let rank = if able.contains(&core.me()) {
-                rendezvous::rank(b"acme", &core.me(), &able)
-            } else {
-                able.len()
-            };
-            all.insert(route.host.clone(), (rank, stored(core, &certificate_object(&route.host))));
-        }
-    }
-    all
-}
-
-pub(super) async fn run(manager: NetworkManager) -> Result<(), Gone> {
-    let (mut changes, mut due) =
-        (manager.agent.store.changes(), BTreeMap::<String, Attempts>::new());
-    let mut settings_before = None;
-    while manager.hub.obstacle.is_none() {
-        let look = |reader @ Reader { core, .. }: Reader<'_>| {
-            let hosts = (!core.state().is_drill()).then(|| hosts(reader));
-            (core.state().overlay_settings(), hosts.unwrap_or_default())
-        };
-        let (settings, mut hosts) = manager.agent.store.read(look).await?;
-        let is_idle = hosts.is_empty();
-        hosts.retain(|_, (_, stored)| {
-            stored.as_ref().is_none_or(|it| is_due(&manager, it, &settings))
-        });
-        due.retain(|host, _| {
-            hosts.contains_key(host) && settings_before.as_ref() == Some(&settings)
-        });
-        for (host, (rank, _)) in hosts {
-            let next = Instant::now() + TURN * u32::try_from(rank).unwrap_or(u32::MAX);
-            let attempts = due.entry(host.clone()).or_insert(Attempts {
-                next,
-                pause: RETRY_FIRST,
-                failure: None,
-            });
-            if Instant::now() >= attempts.next {
-                let asked = AskedPause::default();
-                let ordered =
-                    timeout(ORDER_TIMEOUT, order(&manager, &settings, &host, &asked)).await;
-                let failure = ordered.unwrap_or_else(|late| Err(late.into())).err();
-                attempts.failure =
-                    failure.map(|it| format!("no certificate for {host}: {}", chain(&*it)));
-                attempts.failure.iter().for_each(|it| tracing::warn!("{it}"));
-                attempts.next = Instant::now() + asked.at_least(attempts.pause);
-                attempts.pause = (attempts.pause * RETRY_FACTOR).min(RETRY_MAX);
-            }
-        }
-        let failure = |(host, attempts): (&String, &Attempts)| {
-            let hint = "check that the name leads to the HTTP port of a node; it is tried again";
-            let warning = attempts.failure.clone()?;
-            Some(
-                Condition::new(Code::CertificateMissing, host, warning.clone(), hint)
-                    .with_warning(warning),
-            )
-        };
-        locked(&manager.hub.seen).acme_failures = due.iter().filter_map(failure).collect();
-        settings_before = Some(settings);
-        sleep(CHECK_EVERY).await;
-        if is_idle {
-            changes.changed().await.map_err(|_closed| Gone)?;
-        }
-    }
-    Ok(())
-}
-
-/// A certificate that this node cannot decrypt yet is left to the others.
-fn is_due(manager: &NetworkManager, stored: &StoredValue, settings: &OverlaySettings) -> bool {
-    let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
-    stored.plaintext(Kind::Acme, &manager.agent.facts.key).is_some_and(|bytes| {
-        Certificate::read(&bytes)
-            .is_none_or(|it| it.renew_at <= now || it.directory != settings.acme_directory)
-    })
-}
-
 /// The last `Retry-After` of a refusal during one order. instant-acme's errors omit it.
 #[derive(Clone, Default)]
 struct AskedPause(Arc<Mutex<Duration>>);
-
-impl AskedPause {
-    fn at_least(&self, pause: Duration) -> Duration {
-        pause.max(*locked(&self.0))
-    }
-}
 
 /// Sends the requests of instant-acme.
 #[derive(Clone)]
@@ -236,10 +70,6 @@ impl Transport {
     fn new(ca: Option<&str>, proxies: Proxies, asked: &AskedPause) -> Result<Self, Failure> {
         let client = Client::new(tls::client_config(ca)?, proxies).https_only().bypassing_local();
         Ok(Self { client, asked: asked.clone() })
-    }
-
-    fn for_settings(settings: &OverlaySettings, asked: &AskedPause) -> Result<Self, Failure> {
-        Self::new(settings.acme_ca.as_deref(), Proxies::default().or_environment(), asked)
     }
 
     fn account_builder(&self) -> AccountBuilder {
@@ -269,16 +99,6 @@ impl HttpClient for Transport {
         let transport = self.clone();
         Box::pin(async move { transport.send(request).await.map_err(instant_acme::Error::Other) })
     }
-}
-
-async fn store(
-    manager: &NetworkManager,
-    name: ObjectName,
-    value: &impl Serialize,
-) -> Result<(), Failure> {
-    Ok(store_managed(&manager.agent, Kind::Acme, name, Some(&serde_json::to_vec(value)?))
-        .await
-        .map_err(|it| it.one_line())?)
 }
 
 async fn account(
@@ -320,7 +140,7 @@ async fn register(
     let (account, credentials) =
         transport.account_builder().create(&request, settings.acme_directory.clone(), None).await?;
     store(
-        manager,
+        &manager.agent,
         account_object(settings),
         &StoredAccount { thumbprint: account.key_thumbprint().to_owned(), credentials },
     )
@@ -328,13 +148,58 @@ async fn register(
     Ok(account)
 }
 
-async fn order(
+/// Fetches a challenge as the CA will. That uses none of the CA's limits.
+pub(super) async fn check(
+    manager: &NetworkManager,
+    settings: &OverlaySettings,
+    host: &str,
+) -> Result<(), String> {
+    let (agent, name) = (&manager.agent, account_object(settings));
+    let token = format!("starling-{:016x}", rand::random::<u64>());
+    let fetch = async {
+        let account = agent.store.look(move |core, _| stored(core, &name)).await?;
+        let account = account.and_then(|own| own.plaintext(Kind::Acme, &agent.facts.key));
+        let thumbprint =
+            account.and_then(|own| thumbprint(&own)).ok_or("there is no account yet")?;
+        let url = url::Url::parse(&format!("http://{host}/.well-known/acme-challenge/{token}"))?;
+        let client = Client::new(Trust::empty().client_config()?, own_proxies(agent).await?);
+        let mut response = client.bypassing_local().get(url).await?;
+        let (expected, mut body) = (format!("{token}.{thumbprint}"), Vec::new());
+        while body.len() < expected.len()
+            && let Some(chunk) = response.chunk().await?
+        {
+            body.extend(chunk);
+        }
+        match body == expected.as_bytes() {
+            true => Ok::<_, Failure>(()),
+            false => Err(format!("another server answers, with {}", response.status()).into()),
+        }
+    };
+    let result = timeout(CHECK_WITHIN, fetch).await.unwrap_or_else(|_| Err("no answer".into()));
+    result.map_err(|error| chain(&*error))
+}
+
+/// Returns the chain and the private key as PEM.
+pub(super) async fn order(
+    manager: &NetworkManager,
+    settings: &OverlaySettings,
+    host: &str,
+) -> Result<String, Failed> {
+    let (asked, mut stage) = (AskedPause::default(), Stage::Request);
+    let ordered = timeout(ORDER_TIMEOUT, try_order(manager, settings, host, &asked, &mut stage));
+    let ordered = ordered.await.unwrap_or_else(|_| Err("the CA did not answer in time".into()));
+    ordered.map_err(|error| Failed { error: chain(&*error), stage, retry_after: *locked(&asked.0) })
+}
+
+async fn try_order(
     manager: &NetworkManager,
     settings: &OverlaySettings,
     host: &str,
     asked: &AskedPause,
-) -> Result<(), Failure> {
-    let transport = &Transport::for_settings(settings, asked)?;
+    stage: &mut Stage,
+) -> Result<String, Failure> {
+    let proxies = own_proxies(&manager.agent).await?;
+    let transport = &Transport::new(settings.acme_ca.as_deref(), proxies, asked)?;
     let names = [Identifier::Dns(host.to_owned())];
     let request = NewOrder::new(&names);
     let mut order = match account(manager, settings, transport).await?.new_order(&request).await {
@@ -343,7 +208,16 @@ async fn order(
         }
         order => order?,
     };
-    sleep(SPREAD_FOR).await;
+    // A failed check stops nothing: behind many routers, a node cannot reach its own public address.
+    for _ in 0..CHECKS_PER_ORDER {
+        sleep(SPREAD_FOR).await;
+        let obstacle = check(manager, settings, host).await.err();
+        let has_passed = obstacle.is_none();
+        *stage = Stage::Validation { obstacle };
+        if has_passed {
+            break;
+        }
+    }
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Pending {
@@ -351,25 +225,26 @@ async fn order(
             challenge.ok_or("the CA offers no HTTP-01 challenge")?.set_ready().await?;
         }
     }
-    if order.poll_ready(&RetryPolicy::default()).await? != OrderStatus::Ready {
-        let port = settings.http_port;
-        return Err(format!(
-            "the CA cannot validate it; its DNS name must lead to port {port} of a node"
-        )
-        .into());
+    let status = order.poll_ready(&RetryPolicy::default()).await;
+    if !matches!(status, Ok(OrderStatus::Ready)) {
+        let reason = refusal(&mut order).await.or(status.err().map(|error| chain(&error)));
+        return Err(format!("the CA cannot validate it: {}", reason.unwrap_or_default()).into());
     }
     let key = rcgen::KeyPair::generate()?;
     let mut request = rcgen::CertificateParams::new([host.to_owned()])?;
     request.distinguished_name = rcgen::DistinguishedName::new();
     order.finalize_csr(request.serialize_request(&key)?.der()).await?;
     let chain = order.poll_certificate(&RetryPolicy::default()).await?;
-    let Validity { from, until } = Validity::of(&chain).ok_or("the CA sent no certificate")?;
-    let certificate = Certificate {
-        directory: settings.acme_directory.clone(),
-        renew_at: until - (until - from) / 3,
-        pem: format!("{chain}\n{}", key.serialize_pem()),
-    };
-    store(manager, certificate_object(host), &certificate).await
+    Ok(format!("{chain}\n{}", key.serialize_pem()))
+}
+
+/// Why the CA has failed a challenge, in its own words.
+async fn refusal(order: &mut Order) -> Option<String> {
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await?.ok()?;
+    let state = authorization.refresh().await.ok()?;
+    let problem = state.challenges.iter().find_map(|challenge| challenge.error.as_ref())?;
+    Some(problem.detail.clone().unwrap_or_else(|| problem.to_string()))
 }
 
 #[cfg(test)]
@@ -394,14 +269,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn retry_after_delays_the_next_order() {
+    async fn retry_after_is_noted() {
         let (url, serve) = mock_server::busy().await;
         let tls = runtime::http::Trust::empty().client_config().expect("a configuration");
         let client = Client::new(tls, Proxies::default());
         let transport = Transport { client, asked: AskedPause::default() };
         let (sent, _head) = tokio::join!(transport.request(get(&url)), serve);
         assert!(sent.is_ok());
-        assert_eq!(transport.asked.at_least(RETRY_FIRST), Duration::from_secs(120));
-        assert_eq!(transport.asked.at_least(RETRY_MAX), RETRY_MAX);
+        assert_eq!(*locked(&transport.asked.0), Duration::from_secs(120));
     }
 }

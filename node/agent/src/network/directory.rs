@@ -427,7 +427,7 @@ impl Entry {
             if (*owner == self.namespace || route.host == "*")
                 && paths.insert((route.path.clone(), route.is_exact))
             {
-                let certificate = acme::certificate_of(route, &self.namespace);
+                let certificate = super::certificates::certificate_of(route, &self.namespace);
                 self.routes.push((route.clone(), certificate.and_then(|it| stored(core, &it))));
             }
         }

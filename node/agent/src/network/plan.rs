@@ -167,9 +167,9 @@ fn ingress(directory: &Directory, certificates: &mut Certificates, key: &Key) ->
     for entry in &directory.services {
         for (route, certificate) in &entry.routes {
             let certificate = read(certificate).map(|bytes| match route.tls {
-                Some(Tls::Acme) => {
-                    acme::Certificate::read(&bytes).map(|it| it.pem).unwrap_or_default()
-                }
+                Some(Tls::Acme | Tls::Cluster) => super::certificates::Certificate::read(&bytes)
+                    .map(|it| it.pem)
+                    .unwrap_or_default(),
                 _ => String::from_utf8_lossy(&bytes).into_owned(),
             });
             let (host, path, requires_tls) =

@@ -273,3 +273,18 @@ pub(super) fn check_proxy_ports(
     }
     Ok(())
 }
+
+/// Refuses a TCP port for a listener on all nodes if a job publishes it, or routes use it.
+pub(crate) fn check_listeners(reader: Reader<'_>, ports: &[u16]) -> Result<(), ServiceError> {
+    let directory = Directory::of(reader);
+    let mut rows = PortTable::of(reader.core, &directory).0.into_iter();
+    match rows
+        .find(|(port, used, _)| !port.udp && ports.contains(&port.number) && *used != Use::Agent)
+    {
+        Some((port, used, owner)) => {
+            Err(port_taken(port, Use::Agent, used, &describe(owner, None))
+                .hint("give the listener another port, as in 0.0.0.0:PORT"))
+        }
+        None => Ok(()),
+    }
+}

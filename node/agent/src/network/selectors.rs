@@ -7,7 +7,7 @@ use starling_api::frameworks::document::{Collection, Content};
 use starling_api::frameworks::kubernetes::{Resource, services};
 use starling_core::Core;
 
-use super::acme::certificate_of;
+use super::certificates::certificate_of;
 use super::directory::{Entry, Replica, Taken, networks};
 use super::plan::protocol;
 use super::pods::Pod;

@@ -22,6 +22,7 @@ impl Service {
         let mut warnings = facts.warnings.clone();
         warnings.extend(self.parts.agent.runtime.resolver_warning());
         warnings.extend(observed.warnings_for(principal));
+        let listeners = self.parts.agent.listeners();
         let problems = Some(observed.problems_for(principal));
         let status = self
             .parts
@@ -46,7 +47,7 @@ impl Service {
                     started: facts.started,
                     addresses: facts.addresses.clone(),
                     operator_addresses: facts.operator_addresses.clone(),
-                    listeners: facts.listeners.clone(),
+                    listeners,
                     capacity: core.ledger().capacity(),
                     free: core.ledger().free(),
                     view: core.freshness(now.moment),

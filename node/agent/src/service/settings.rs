@@ -10,12 +10,16 @@ use starling_core::effect::Ack;
 use super::Service;
 use crate::access::Principal;
 use crate::error::ServiceError;
-use crate::objects::values;
+use crate::network::check_listeners;
+use crate::objects::defaults;
+use crate::store::{Commit, Retries};
 
 impl Service {
     pub async fn cluster_settings(&self, principal: &Principal) -> Result<Settings, ServiceError> {
         principal.authorize_cluster(Role::Viewer, "cluster_settings")?;
-        Ok(self.parts.agent.store.look(|core, _| core.state().cluster_settings().into()).await?)
+        let agent = &self.parts.agent;
+        let own = agent.store.look(|core, _| core.state().cluster_settings()).await?;
+        Ok(Settings { nodes: defaults::read(agent).await?.shown(), ..own.into() })
     }
 
     pub async fn configure_cluster(
@@ -24,13 +28,28 @@ impl Service {
         change: Settings,
     ) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "configure_cluster")?;
-        let agent = &self.parts.agent;
-        let next = move |core: &Core| {
-            change.over(core.state().cluster_settings()).map(Some).map_err(ServiceError::invalid)
+        let (agent, mut retries) = (&self.parts.agent, Retries::default());
+        let stored = |core: &Core, _| {
+            (core.state().cluster_settings(), core.state().version_of(&ClusterSettings::object()))
         };
-        let accepted =
-            values::update(agent, principal, ClusterSettings::object(), Ack::Replicated, next)
-                .await?;
+        let accepted = loop {
+            let (mut commit, (old, expected)) =
+                (Commit::default(), agent.store.look(stored).await?);
+            let new = change.over(old).map_err(ServiceError::invalid)?;
+            if let Some(nodes) = change.nodes.clone() {
+                let opened =
+                    Vec::from_iter(nodes.listeners.values().flatten().map(|own| own.port()));
+                defaults::stage(agent, nodes, &mut commit).await?;
+                agent.store.read(move |reader| check_listeners(reader, &opened)).await??;
+            }
+            if new != old || change.nodes.is_none() {
+                commit.put(ClusterSettings::object(), expected, Some(new))?;
+            }
+            let result = agent.commit(principal, commit, Ack::Replicated).await;
+            if !retries.again(&result).await {
+                break result?;
+            }
+        };
         agent.audit(principal, "configure_cluster", "settings");
         Ok(accepted)
     }

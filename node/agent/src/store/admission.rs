@@ -413,6 +413,7 @@ impl<'a> Admission<'a> {
                 | Kind::Upgrade
                 | Kind::Tiebreaker
                 | Kind::Reboot
+                | Kind::NodeDefaults
                 | Kind::Namespace,
             )
             | Err(_) => self.caller.authorize(Role::Admin, "write_object"),

@@ -11,6 +11,7 @@ use starling_api::text::chain;
 use super::{Launcher, Listener, fetch, machine};
 use crate::access::Principal;
 use crate::host::launch::request;
+use crate::objects::defaults::own_proxies;
 
 /// It includes a clone and a guarded update.
 const ENDS_WITHIN_MS: u64 = 3 * 3600 * 1000;
@@ -36,6 +37,7 @@ pub(crate) async fn run(launcher: &Launcher, order: &FollowOrder) -> Result<Foll
     };
     write().map_err(|error| failed(&error))?;
     let mut task = request::helper(id.clone(), "follower", &launcher.agent.facts.data);
+    task.env.extend(own_proxies(&launcher.agent).await.unwrap_or_default().variables());
     task.time_limit = Some(runtime::TimeLimit { after_ms: ENDS_WITHIN_MS, grace_ms: 0 });
     task.limits.memory_max = Some(MEMORY_BYTES_MAX);
     for (source, target) in [(socket, FollowOrder::SOCKET), (file.clone(), FollowOrder::FILE)] {

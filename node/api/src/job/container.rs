@@ -34,7 +34,7 @@ options! {
         network: Vec<NetworkChoice> = network,
         /// Add a DNS name for the job
         network_alias: Vec<String> = alias,
-        /// Route HTTP requests from every node to the job: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
+        /// Route HTTP requests from every node to the job: HOST[/PATH]:PORT[,tls=acme|cluster|secret:NAME]
         route: Vec<Route> = parsed,
         /// Send connections to replicas even before their checks pass
         publish_not_ready: bool = parsed,

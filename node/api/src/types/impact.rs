@@ -42,7 +42,7 @@ pub struct LostData {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
-    /// Whether no job stops with any one node.
+    /// Whether no job stops with any one node, or moves its data to one that lacks what the cluster uses.
     pub survives: bool,
     /// Whether a resync or an image transfer is under way that changes it.
     pub pending: bool,
@@ -55,14 +55,22 @@ impl Impact {
     pub fn verdict(&self, is_own: impl Fn(&JobImpact) -> bool) -> Option<Verdict> {
         self.items.iter().flat_map(|item| &item.jobs).find(|job| is_own(job))?;
         let jobs = self.items.iter().flat_map(|item| item.jobs.iter().map(|job| (&item.node, job)));
-        let mut stopped =
-            Vec::from_iter(jobs.filter(|(_, job)| job.outcome == Outcome::Stops && is_own(job)));
+        let mut stopped = Vec::from_iter(
+            jobs.clone().filter(|(_, job)| job.outcome == Outcome::Stops && is_own(job)),
+        );
         stopped.sort_by_key(|(_, job)| job.pending);
         let Some(&(node, first)) = stopped.first() else {
+            let mut moved = jobs.filter(|(_, job)| job.outcome == Outcome::Moves && is_own(job));
+            let lack = moved.find_map(|(node, job)| {
+                let (reason, fix) = job.reason.as_ref().zip(job.fix.as_ref())?;
+                Some(format!(
+                    "does not fully survive the loss of {node}, because {reason}; fix: {fix}"
+                ))
+            });
             return Some(Verdict {
-                survives: true,
+                survives: lack.is_none(),
                 pending: false,
-                text: "survives the loss of any node".to_owned(),
+                text: lack.unwrap_or_else(|| "survives the loss of any node".to_owned()),
             });
         };
         let mut causes =

@@ -9,8 +9,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Complaint;
 
+mod defaults;
+
+pub use self::defaults::{DefaultsChange, NodeDefaults};
+
 /// A reply has all fields. A request changes only those that it has.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ClusterSettings")]
 pub struct Settings {
     /// The silence after which a node is lost.
@@ -25,6 +29,9 @@ pub struct Settings {
     pub compose_copies: Option<u64>,
     /// Whether an unused image stays after another has taken its last name.
     pub keep_replaced_images: Option<bool>,
+    /// What each node uses unless it has a setting of its own. A reply omits it if nothing is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<DefaultsChange>,
 }
 
 impl From<ClusterSettings> for Settings {
@@ -36,6 +43,7 @@ impl From<ClusterSettings> for Settings {
             group_alerts: Some(stored.group_alerts),
             keep_replaced_images: Some(stored.keep_replaced_images),
             compose_copies: Some(stored.compose_copies.into()),
+            nodes: None,
         }
     }
 }
@@ -56,7 +64,7 @@ fn seconds(
 }
 
 impl Settings {
-    pub fn over(self, old: ClusterSettings) -> Result<ClusterSettings, Complaint> {
+    pub fn over(&self, old: ClusterSettings) -> Result<ClusterSettings, Complaint> {
         Ok(ClusterSettings {
             lost_after_s: seconds("lost-after", self.lost_after_s, LOST_AFTER_S)?
                 .unwrap_or(old.lost_after_s),

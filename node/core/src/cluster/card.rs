@@ -58,6 +58,20 @@ impl Cluster {
         }
     }
 
+    /// Sets one field of the card, and publishes that if it has changed.
+    pub(crate) fn report<T: PartialEq>(
+        &mut self,
+        value: T,
+        field: fn(&mut NodeCard) -> &mut T,
+        out: &mut Outbox,
+    ) {
+        let own = field(&mut self.card);
+        if *own != value {
+            *own = value;
+            self.publish_card(out);
+        }
+    }
+
     pub(crate) fn publish_card(&self, out: &mut Outbox) {
         out.append(vec![Entry::Fact(Record::Card(self.card.clone()))]);
     }
@@ -79,6 +93,7 @@ impl Cluster {
             (self.card.labels, self.card.cordoned) = (before.labels.clone(), before.cordoned);
             self.card.notes.clone_from(&before.notes);
             self.card.emptied = before.emptied;
+            self.card.lacks.clone_from(&before.lacks);
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
             self.card.reservations.clone_from(&before.reservations);

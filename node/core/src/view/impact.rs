@@ -36,6 +36,7 @@ pub struct JobImpact {
     pub outcome: Outcome,
     /// A node that could take it. The bids may choose another.
     pub to: Option<String>,
+    /// Why it does not move, or what the node that takes its data lacks.
     pub reason: Option<String>,
     pub fix: Option<String>,
     /// Whether the reason ends by itself, as a resync does.
@@ -140,7 +141,16 @@ impl<'a> View<'a> {
                 && (spec.global || !group.keeps_files())
                 && served.contains(&slot.job);
             let (outcome, to, obstacle) = match result {
-                Ok(to) => (Outcome::Moves, Some(self.cluster.node_name(&to)), None),
+                Ok(to) => {
+                    let (name, card) =
+                        (self.cluster.node_name(&to), self.cluster.state().node(&to));
+                    let has_data =
+                        group.volumes().next().is_some() || group.project_volume().is_some();
+                    let lack = card.filter(|_| has_data).and_then(|card| card.lacks.first());
+                    let obstacle =
+                        lack.map(|lack| Obstacle::new(format!("{name} {}", lack.what), &lack.fix));
+                    (Outcome::Moves, Some(name), obstacle)
+                }
                 Err(obstacle) => (
                     if is_redundant { Outcome::Continues } else { Outcome::Stops },
                     None,

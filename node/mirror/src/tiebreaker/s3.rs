@@ -35,7 +35,8 @@ fn refusal(action: &str, status: StatusCode) -> io::Error {
 
 impl Bucket {
     pub(super) fn open(address: &S3Address) -> io::Result<Self> {
-        let S3Address { endpoint, bucket, directory, region, key_id, key, token } = address.clone();
+        let S3Address { endpoint, bucket, directory, region, key_id, key, token, proxies } =
+            address.clone();
         let endpoint = endpoint.parse().map_err(invalid)?;
         let tls = Trust::host().client_config().map_err(io::Error::other)?;
         Ok(Self {
@@ -46,7 +47,8 @@ impl Bucket {
                 Some(token) => Credentials::new_with_token(key_id, key.0, token.0),
                 None => Credentials::new(key_id, key.0),
             },
-            client: Client::new(tls, Proxies::default().or_environment()).bypassing_local(),
+            client: Client::new(tls, Proxies::default().or_environment().or(proxies))
+                .bypassing_local(),
         })
     }
 

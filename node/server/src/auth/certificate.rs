@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use starling_agent::event_loop::Options;
+use starling_agent::event_loop::TcpRequest;
 use starling_agent::host::authority::{Authority, Failure, Names, Subject, public_part};
 use starling_agent::service::Service;
 use starling_api::types::Complaint;
@@ -53,15 +53,15 @@ struct Issued {
 impl Certificates {
     /// Also returns the certificates of the configured file.
     pub(crate) fn open(
-        options: &Options,
+        request: &TcpRequest,
         ips: &[IpAddr],
     ) -> Result<(Arc<Self>, String), Complaint> {
-        let generated = (options.data.join(CERTIFICATE_FILE), options.data.join(KEY_FILE));
-        let (chain, key) = options.tcp.http_certificate.as_ref().unwrap_or(&generated);
+        let generated = (request.data.join(CERTIFICATE_FILE), request.data.join(KEY_FILE));
+        let (chain, key) = request.options.http_certificate.as_ref().unwrap_or(&generated);
         let open = || {
-            if options.tcp.http_certificate.is_none() && !chain.exists() {
+            if request.options.http_certificate.is_none() && !chain.exists() {
                 let [public, private] = Authority::generate(
-                    &ips.iter().flat_map(|ip| names(&options.name, *ip)).collect(),
+                    &ips.iter().flat_map(|ip| names(&request.name, *ip)).collect(),
                 )?;
                 // The certificate appears last, so an interrupted run leaves nothing that is used.
                 save(key, &private, 0o600)?;
@@ -73,7 +73,7 @@ impl Certificates {
             let issuer = match Subject::of(&public) {
                 Ok(subject) if *chain == generated.0 && subject.is_generated() => {
                     let authority = Authority::open(&(public.clone() + &fs::read_to_string(key)?))?;
-                    Some(Issuer::new(authority, subject, options.data.join(ISSUED_FILE)))
+                    Some(Issuer::new(authority, subject, request.data.join(ISSUED_FILE)))
                 }
                 _ => None,
             };
@@ -134,7 +134,7 @@ impl Issuer {
         address: IpAddr,
     ) -> Result<Arc<ServerConfig>, Failure> {
         let (trust, mut names) = (service.trust().await?, self.subject.names.clone());
-        names.extend(trust.floating.iter().map(ToString::to_string).chain([address.to_string()]));
+        names.extend(trust.addresses.iter().map(ToString::to_string).chain([address.to_string()]));
         let (mut issued, authorities) = (self.issued.lock().await, trust.usable());
         if !names.is_subset(&issued.names) {
             names.extend(issued.names.iter().filter(|_| issued.names.len() < NAMES_MAX).cloned());

@@ -219,7 +219,7 @@ async fn run(
     request: &Build,
     output: mpsc::Sender<Printed>,
 ) -> Result<String, Complaint> {
-    let built = build::run(request, call, &output).await?;
+    let built = build::run(request, None, call, &output).await?;
     let archive = ReaderStream::with_capacity(
         tokio::fs::File::open(&built.archive).await.map_err(failed)?,
         256 << 10,

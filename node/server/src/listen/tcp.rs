@@ -9,13 +9,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use rustix::net::sockopt;
-use starling_agent::event_loop::{Options, TcpListeners};
+use starling_agent::event_loop::{TcpListeners, TcpRequest};
 use starling_agent::peer::http::{HEADERS_FOR, serve, serve_with};
 use starling_agent::service::Service;
 use starling_api::types::Complaint;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::LazyConfigAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Stream};
 use crate::auth::certificate::Certificates;
@@ -34,11 +35,20 @@ pub(crate) struct Ends {
     pub(crate) peer: SocketAddr,
 }
 
-pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
+/// A socket that accepts connections until the token is cancelled.
+pub(crate) struct Port(TcpListener, CancellationToken);
+
+impl Port {
+    /// One that is open as long as the agent runs.
+    pub(crate) fn of(service: &Service, listener: TcpListener) -> Self {
+        Self(listener, service.shutdown().clone())
+    }
+}
+
+pub(super) fn bind(request: &TcpRequest) -> Result<TcpListeners, Complaint> {
+    let options = &request.options;
     let (mut bound, mut addresses) = (BTreeMap::new(), BTreeMap::new());
-    for (name, address) in
-        options.tcp.listeners.iter().filter_map(|(name, it)| Some((name, (*it)?)))
-    {
+    for (name, address) in options.listeners.iter().filter_map(|(name, it)| Some((name, (*it)?))) {
         let open = || {
             let listener = std::net::TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
@@ -52,7 +62,7 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
         addresses.insert(name.clone(), address);
         bound.insert(name.clone(), listener);
     }
-    let mesos = addresses.get("mesos").copied();
+    let mesos = addresses.get("mesos").or(request.open.get("mesos")).copied();
     if bound.contains_key("zk") && mesos.is_none() {
         let complaint =
             Complaint::new("listen", "--zk-listen has no Mesos listener to point clients to");
@@ -61,34 +71,33 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
     let secured: Vec<_> =
         ["http", "kube"].iter().filter_map(|it| Some(addresses.get(*it)?.ip())).collect();
     let (tls, certificate) =
-        (!secured.is_empty()).then(|| Certificates::open(options, &secured)).transpose()?.unzip();
-    let docker = options.tcp.docker_socket.as_deref().filter(|it| it.as_os_str() != "off");
+        (!secured.is_empty()).then(|| Certificates::open(request, &secured)).transpose()?.unzip();
+    let docker = options.docker_socket.as_deref().filter(|it| it.as_os_str() != "off");
     let docker = docker
         .map(super::unix::bind)
         .transpose()
         .map_err(|it| it.hint("choose another path with --docker-socket"))?;
-    let allows_anonymous = options.tcp.allow_anonymous.unwrap_or(false);
-    let start = move |service: &Service| {
+    let allows_anonymous = options.allow_anonymous.unwrap_or(false);
+    let start = move |service: &Service, stop: &CancellationToken| {
+        let mut take = |name: &str| Some(Port(bound.remove(name)?, stop.clone()));
         let gate = Gate { service: service.clone(), has_pages: false, allows_anonymous };
-        if let Some((listener, tls)) = bound.remove("http").zip(tls.clone()) {
+        if let Some((listener, tls)) = take("http").zip(tls.clone()) {
             let gate = Gate { service: service.clone(), has_pages: true, allows_anonymous: false };
             let api = crate::v1::router(service.clone(), Router::new())
                 .layer(from_fn_with_state(gate, authenticate));
             serve_https(service, listener, tls, crate::dashboard::files().fallback_service(api));
         }
-        if let Some((listener, tls)) = bound.remove("kube").zip(tls) {
+        if let Some((listener, tls)) = take("kube").zip(tls) {
             serve_https(service, listener, tls, kubernetes::router(service, Audience::Users));
         }
         docker.into_iter().for_each(|it| crate::docker::serve(service, it, None));
-        bound
-            .remove("mesos")
+        take("mesos")
             .into_iter()
             .for_each(|it| serve_http(service, it, crate::mesos::router(&gate)));
-        bound
-            .remove("marathon")
+        take("marathon")
             .into_iter()
             .for_each(|it| serve_http(service, it, crate::marathon::router(&gate)));
-        if let Some((listener, mesos)) = bound.remove("zk").zip(mesos) {
+        if let Some((listener, mesos)) = take("zk").zip(mesos) {
             accept(service, listener, move |service, stream, ends| {
                 crate::zookeeper::serve(service, stream, ends, mesos)
             });
@@ -100,12 +109,17 @@ pub(super) fn bind(options: &Options) -> Result<TcpListeners, Complaint> {
 /// Serves the Kubernetes API to this node's pods. `pem` holds the certificate and its key.
 pub(super) fn serve_pods(service: &Service, listener: TcpListener, pem: &str) {
     match Certificates::fixed(pem) {
-        Ok(tls) => serve_https(service, listener, tls, kubernetes::router(service, Audience::Pods)),
+        Ok(tls) => serve_https(
+            service,
+            Port::of(service, listener),
+            tls,
+            kubernetes::router(service, Audience::Pods),
+        ),
         Err(error) => tracing::error!(%error, "cannot use the certificate of the API for pods"),
     }
 }
 
-fn serve_https(service: &Service, listener: TcpListener, tls: Arc<Certificates>, router: Router) {
+fn serve_https(service: &Service, listener: Port, tls: Arc<Certificates>, router: Router) {
     accept(service, listener, move |service, stream, ends| {
         let connection = stream.supervise(&service, Duration::MAX);
         let (tls, router) = (tls.clone(), with_connection(&router, connection));
@@ -125,7 +139,7 @@ fn serve_https(service: &Service, listener: TcpListener, tls: Arc<Certificates>,
 
 /// Mesos clients keep an idle connection for their calls, and fail if it is closed. So only a
 /// connection that has had no request admitted is closed.
-pub(crate) fn serve_http(service: &Service, listener: TcpListener, router: Router) {
+pub(crate) fn serve_http(service: &Service, listener: Port, router: Router) {
     accept(service, listener, move |service, stream, ends| {
         let router = with_connection(&router, stream.supervise(&service, HEADERS_FOR));
         serve_with(stream, router, ends, service.shutdown().clone(), None)
@@ -139,11 +153,11 @@ fn with_connection(router: &Router, connection: Connection) -> Router {
 
 fn accept<F: Future<Output = ()> + Send + 'static>(
     service: &Service,
-    listener: TcpListener,
+    Port(listener, stop): Port,
     connect: impl Fn(Service, Stream, Ends) -> F + Send + Sync + 'static,
 ) {
     let (owner, room) = (service.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-    service.tracker().spawn(service.shutdown().clone().run_until_cancelled_owned(async move {
+    service.tracker().spawn(stop.run_until_cancelled_owned(async move {
         while let Ok(permit) = room.clone().acquire_owned().await {
             match listener
                 .accept()

@@ -24,7 +24,11 @@ pub(crate) fn serve(service: &Service, listener: tokio::net::TcpListener) {
         .merge(files::routes())
         .route_layer(from_fn_with_state(service.clone(), identify))
         .merge(public_routes());
-    serve_http(service, listener, router.with_state(service.clone()));
+    serve_http(
+        service,
+        crate::listen::tcp::Port::of(service, listener),
+        router.with_state(service.clone()),
+    );
 }
 
 fn stranger() -> Refusal {

@@ -10,8 +10,8 @@ use starling_agent::service::sessions::upgraded;
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::network::{
-    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, ForwardQuery, NetworkView,
-    OverlayView, ServiceView,
+    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, ForwardQuery, IssuedCertificates,
+    NetworkView, OverlayView, RetryCertificates, ServiceView,
 };
 use starling_api::query::{AckQuery, Page, PageQuery};
 use starling_api::types::Accepted;
@@ -38,6 +38,11 @@ pub(super) fn routes() -> Vec<Route> {
         change(Route::delete("/v1/addresses/{address}", remove_address)),
         Route::get("/v1/overlay", inspect_overlay).returns::<OverlayView>(),
         change(Route::post("/v1/overlay", configure_overlay).body::<ConfigureOverlay>(Role::Admin)),
+        Route::get("/v1/authority", authority).returns::<Option<String>>(),
+        Route::post("/v1/certificates/retry", retry_certificates)
+            .body::<RetryCertificates>(Role::Deployer)
+            .returns::<IssuedCertificates>()
+            .uninterruptible(),
         Route::get("/v1/tasks/{task}/forward", forward_port).query::<ForwardQuery>(),
     ]
 }
@@ -127,6 +132,21 @@ async fn configure_overlay(
 ) -> Result<Json<Accepted>, ServiceError> {
     let request = decode(body, ErrorKind::Invalid, "bad_settings", "invalid network settings")?;
     service.configure_overlay(&principal, query.ack, request).await.map(Json)
+}
+
+async fn authority(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+) -> Result<Json<Option<String>>, ServiceError> {
+    service.authority(&principal).await.map(Json)
+}
+
+async fn retry_certificates(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    body: Result<Json<serde_json::Value>, JsonRejection>,
+) -> Result<Json<IssuedCertificates>, ServiceError> {
+    service.retry_certificates(&principal, super::strict_body(body)?).await.map(Json)
 }
 
 async fn forward_port(

@@ -77,7 +77,7 @@ pub(crate) async fn run(
                     "no_listener",
                     "the node that answered has no HTTPS listener",
                 )
-                .hint("run `starling up --http-listen 0.0.0.0` on each node")
+                .hint("run `starling cluster configure --http-listen 0.0.0.0`")
             })?;
             match out.format {
                 Format::Json => out.json(answer.bytes())?,

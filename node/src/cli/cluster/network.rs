@@ -9,7 +9,8 @@ use gossip_core::spec::reference;
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::job::container::pair;
 use starling_api::network::{
-    ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, PortView, ServiceView,
+    ConfigureOverlay, CreateNetwork, IssuedCertificates, NetworkView, OverlayView, PortView,
+    RetryCertificates, ServiceView,
 };
 use starling_api::text::segment;
 use starling_api::types::Complaint;
@@ -68,6 +69,11 @@ pub(crate) enum NetworkCommand {
     Status,
     /// Change the network settings of the whole cluster
     Configure(ConfigureArgs),
+    /// Order the missing certificates of routes now, within the limits of the CA
+    Retry {
+        /// A route's host name [default: all]
+        host: Option<String>,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -139,6 +145,17 @@ pub(crate) async fn run(
             answer if out.format == Format::Json => out.json(answer.bytes())?,
             answer => status(answer.parse()?, out)?,
         },
+        NetworkCommand::Retry { host } => {
+            let request = RetryCertificates { host };
+            let answer =
+                client.post("/v1/certificates/retry", &request, Patience::Unlimited).await?;
+            let IssuedCertificates { hosts } = answer.parse()?;
+            let text = match hosts.is_empty() {
+                true => "no certificate is missing".to_owned(),
+                false => format!("issued the certificates of {}", hosts.join(", ")),
+            };
+            done(answer, &text)?;
+        }
         NetworkCommand::Configure(args) => {
             let ConfigureArgs {
                 subnet,

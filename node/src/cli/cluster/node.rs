@@ -9,7 +9,7 @@ use starling_core::view::{Listing, NodeView};
 use crate::cli::errors::Failed;
 use crate::cli::output::Output;
 use crate::cli::output::table::Table;
-use crate::client::Client;
+use crate::client::{Client, contexts};
 
 pub(crate) mod add;
 mod describe;
@@ -121,6 +121,7 @@ fn nodes(list: &Listing<NodeView>) -> Table {
         "RTT",
         "ID",
         "VERSION",
+        "ADDRESS",
         "CONDITIONS",
         "OLD DAEMONS",
     ]);
@@ -143,11 +144,20 @@ fn nodes(list: &Listing<NodeView>) -> Table {
             node.round_trip_us.map(times::show_way).unwrap_or_default(),
             node.id.short(),
             node.version.clone(),
+            addresses(node),
             conditions(node),
             node.old_daemons.join(","),
         ]);
     }
-    table.without_empty("CONDITIONS").without_empty("OLD DAEMONS")
+    table.without_empty("ADDRESS").without_empty("CONDITIONS").without_empty("OLD DAEMONS")
+}
+
+/// Those of IPv4, or else the first of IPv6.
+fn addresses(node: &NodeView) -> String {
+    let mut all = Vec::from_iter(contexts::operator_addresses(node).iter().map(|own| own.ip()));
+    all.dedup();
+    all.truncate(all.iter().take_while(|ip| ip.is_ipv4()).count().max(1));
+    Vec::from_iter(all.iter().map(ToString::to_string)).join(",")
 }
 
 fn conditions(node: &NodeView) -> String {

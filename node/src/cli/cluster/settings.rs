@@ -1,5 +1,6 @@
 //! `cluster`: the settings that all nodes share.
 
+mod nodes;
 mod stop;
 mod tiebreaker;
 
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use starling_api::times;
+use starling_api::types::Complaint;
 use starling_api::types::settings::Settings;
 
 use super::monitoring::report;
@@ -19,6 +21,8 @@ const PATH: &str = "/v1/settings";
 pub(crate) const ABOUT: &str = "Examples:\n  \
     starling cluster settings\n  \
     starling cluster configure --lost-after 20s\n  \
+    starling cluster configure --http-listen 0.0.0.0 --registry-ca lan.pem\n  \
+    starling cluster ca > ca.pem\n  \
     starling cluster tiebreaker set sftp:starling@nas:/srv/starling";
 
 #[derive(Debug, Subcommand)]
@@ -26,7 +30,9 @@ pub(crate) enum ClusterCommand {
     /// Print the settings
     Settings,
     /// Change some settings, and keep the others
-    Configure(ConfigureArgs),
+    Configure(Box<ConfigureArgs>),
+    /// Print the certificate that clients of tls=cluster routes and of the HTTPS listeners must trust
+    Ca,
     /// Let an SFTP or S3 server vote, so that two machines fail over
     #[command(subcommand_required = true, after_help = tiebreaker::EXAMPLES)]
     Tiebreaker {
@@ -39,7 +45,7 @@ pub(crate) enum ClusterCommand {
 }
 
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true)]
+#[command(arg_required_else_help = true)]
 pub(crate) struct ConfigureArgs {
     /// Silence after which a node's tasks are replaced, from 5s to 1h; initially 5s
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
@@ -59,6 +65,8 @@ pub(crate) struct ConfigureArgs {
     /// Keep unused images whose last name another image has taken; initially false
     #[arg(long, value_name = "BOOL")]
     keep_replaced_images: Option<bool>,
+    #[command(flatten)]
+    nodes: nodes::NodeArgs,
 }
 
 pub(crate) async fn run(
@@ -68,7 +76,8 @@ pub(crate) async fn run(
 ) -> Result<u8, Failed> {
     match command {
         ClusterCommand::Settings => show(client, out).await,
-        ClusterCommand::Configure(args) => configure(args, client, out).await,
+        ClusterCommand::Configure(args) => configure(*args, client, out).await,
+        ClusterCommand::Ca => authority(client, out).await.map(|()| 0),
         ClusterCommand::Tiebreaker { command } => tiebreaker::run(command, client, out).await,
         ClusterCommand::Stop => stop::run(client, out).await,
     }
@@ -82,9 +91,26 @@ async fn configure(args: ConfigureArgs, client: &mut Client, out: Output) -> Res
         group_alerts: args.group_alerts,
         compose_copies: args.compose_copies,
         keep_replaced_images: args.keep_replaced_images,
+        nodes: args.nodes.change()?,
     };
+    if change == Settings::default() {
+        let complaint = Complaint::new("usage", "no setting was given");
+        return Err(complaint.hint("see `starling cluster configure --help`").into());
+    }
     let answer = client.post(PATH, &change, Patience::Ordinary).await?;
     report(&answer, out, |_| "changed the cluster's settings".to_owned())
+}
+
+async fn authority(client: &mut Client, out: Output) -> Result<(), Failed> {
+    let answer = client.get("/v1/authority").await?;
+    let pem = answer.parse::<Option<String>>()?.ok_or_else(|| {
+        Complaint::new("no_authority", "this node does not have the cluster's authority yet")
+            .hint("an admin's `starling cluster ca` creates it")
+    })?;
+    match out.format {
+        Format::Json => out.json(answer.bytes()),
+        Format::Quiet | Format::Human => pem.lines().try_for_each(|line| out.line(line)),
+    }
 }
 
 async fn show(client: &mut Client, out: Output) -> Result<u8, Failed> {
@@ -104,6 +130,9 @@ async fn show(client: &mut Client, out: Output) -> Result<u8, Failed> {
         ("keep-replaced-images", settings.keep_replaced_images.map(|value| value.to_string())),
     ] {
         out.line(&format!("{name:<22}{}", value.unwrap_or_default()))?;
+    }
+    for (name, value) in nodes::rows(settings.nodes.unwrap_or_default()) {
+        out.line(&format!("{name:<22}{value}"))?;
     }
     Ok(0)
 }

@@ -25,6 +25,8 @@ pub(super) struct BuildArgs {
     /// Pull base images from their registries
     #[arg(long)]
     pull: bool,
+    #[command(flatten)]
+    builder: crate::cli::image::build::BuilderArgs,
     pub(super) services: Vec<String>,
 }
 
@@ -40,7 +42,9 @@ pub(super) async fn build(
     for mut build in stack.jobs.into_iter().filter_map(|it| it.build) {
         build.args.extend(variables(args.build_arg.clone(), |name| std::env::var(name).ok()));
         (build.no_cache, build.pull) = (build.no_cache || args.no_cache, build.pull || args.pull);
-        crate::cli::image::build::image(&build, client, out).await?.tell("built", out)?;
+        crate::cli::image::build::image(&build, args.builder, client, out)
+            .await?
+            .tell("built", out)?;
     }
     Ok(0)
 }

@@ -73,7 +73,7 @@ pub(super) enum Builds {
 pub(super) async fn prepare(
     jobs: &mut [StackJob],
     deployed: &[ProjectJob],
-    builds: Builds,
+    (builds, builder): (Builds, build::BuilderArgs),
     client: &mut Client,
     out: Output,
 ) -> Result<(), Failed> {
@@ -85,7 +85,7 @@ pub(super) async fn prepare(
             || Cluster(client).find(&build.tags[0]).await.is_none()
         {
             out.note(&format!("{}: building {}", job.service, build.tags[0]));
-            build::image(build, client, out).await?;
+            build::image(build, builder, client, out).await?;
         }
     }
     for job in jobs.iter_mut() {

@@ -87,7 +87,7 @@ pub(super) async fn run(
     local::prepare(
         &mut stack.jobs,
         &deployment.view.jobs,
-        if args.build { Builds::All } else { Builds::Missing },
+        (if args.build { Builds::All } else { Builds::Missing }, Default::default()),
         client,
         out,
     )

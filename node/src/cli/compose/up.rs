@@ -67,6 +67,8 @@ pub(super) struct UpArgs {
     /// Build no image
     #[arg(long, conflicts_with = "build")]
     no_build: bool,
+    #[command(flatten)]
+    builder: crate::cli::image::build::BuilderArgs,
     /// When to pull images that are not built
     #[arg(long, value_name = "POLICY", value_parser = ["always", "missing", "never"])]
     pull: Option<String>,
@@ -305,7 +307,14 @@ pub(super) async fn start(
     }
     let Translated { mut stack, home, .. } = translated;
     let prerequisites = stack.prerequisites(&runtime::input::read_file)?;
-    local::prepare(&mut stack.jobs, &deployment.view.jobs, args.builds(), client, out).await?;
+    local::prepare(
+        &mut stack.jobs,
+        &deployment.view.jobs,
+        (args.builds(), args.builder),
+        client,
+        out,
+    )
+    .await?;
     let paths = Delivered::of(&stack);
     let mut request = deployment.sign(args.complete(stack.into_request(home, prerequisites)));
     request.orphans = orphans(args, deployment, out);

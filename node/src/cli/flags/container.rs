@@ -30,7 +30,7 @@ pub(crate) struct ContainerArgs {
     /// Add a DNS name for the job
     #[arg(long, alias = "net-alias", value_name = "NAME", value_parser = alias, help_heading = "Container")]
     network_alias: Vec<String>,
-    /// Send HTTP requests to it from every node: HOST[/PATH]:PORT[,tls=acme|secret:NAME]
+    /// Send HTTP requests to it from every node: HOST[/PATH]:PORT[,tls=acme|cluster|secret:NAME]
     #[arg(long, help_heading = "Container")]
     route: Vec<Route>,
     /// Send connections to replicas even before their checks pass

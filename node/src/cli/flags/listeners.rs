@@ -7,11 +7,12 @@ use std::path::{PathBuf, absolute};
 use clap::Args;
 use starling_agent::event_loop::TcpOptions;
 
-const HEADING: &str = "Listeners (each is off by default; `off` turns a saved one off)";
+const HEADING: &str =
+    "Listeners (by default those of `cluster configure`; `off` keeps one closed here)";
 
 /// An address, or `off`.
 #[derive(Clone, Copy, Debug)]
-struct Listen(Option<SocketAddr>);
+pub(crate) struct Listen(pub(crate) Option<SocketAddr>);
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ListenerArgs {
@@ -42,9 +43,12 @@ pub(crate) struct ListenerArgs {
     /// Let Mesos and Marathon clients without a token act as deployers
     #[arg(long, value_name = "BOOL", env = "STARLING_ALLOW_ANONYMOUS", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
     allow_anonymous: Option<bool>,
+    /// With false, open none of the cluster's listeners; with true, forget this host's saved addresses
+    #[arg(long, value_name = "BOOL", env = "STARLING_CLUSTER_LISTENERS", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
+    cluster_listeners: Option<bool>,
 }
 
-fn listen<const PORT: u16>(text: &str) -> Result<Listen, String> {
+pub(crate) fn listen<const PORT: u16>(text: &str) -> Result<Listen, String> {
     match text.parse().ok().or(text.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, PORT))) {
         None if text != "off" => {
             Err(format!("use an address such as 0.0.0.0:{PORT} or 192.168.1.20, or off"))
@@ -70,6 +74,7 @@ impl ListenerArgs {
                 .collect(),
             http_certificate: full(self.http_cert).zip(full(self.http_key)),
             allow_anonymous: self.allow_anonymous,
+            cluster_listeners: self.cluster_listeners,
             docker_socket: self
                 .docker_socket
                 .and_then(|it| if it.as_os_str() == "off" { Some(it) } else { full(Some(it)) }),
@@ -83,7 +88,11 @@ pub(crate) fn arguments(options: &TcpOptions) -> Vec<OsString> {
         format!("--{name}-listen={}", address.map_or("off".to_owned(), |it| it.to_string()))
     });
     let anonymous = options.allow_anonymous.map(|it| format!("--allow-anonymous={it}"));
-    let mut all: Vec<OsString> = listeners.chain(anonymous).map(Into::into).collect();
+    let shared = options
+        .cluster_listeners
+        .filter(|own| !own)
+        .map(|_| "--cluster-listeners=false".to_owned());
+    let mut all: Vec<OsString> = listeners.chain(anonymous).chain(shared).map(Into::into).collect();
     all.extend(options.docker_socket.iter().flat_map(|it| ["--docker-socket".into(), it.into()]));
     if let Some((chain, key)) = &options.http_certificate {
         all.extend(["--http-cert".into(), chain.into(), "--http-key".into(), key.into()]);

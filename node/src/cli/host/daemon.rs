@@ -118,6 +118,9 @@ pub(super) fn flags(options: &Options) -> Vec<std::ffi::OsString> {
     for address in &options.listen {
         flag("--listen", address.to_string().into());
     }
+    for address in &options.advertise {
+        flag("--advertise", address.to_string().into());
+    }
     if let Some(address) = options.operator_listen {
         flag("--operator-listen", address.to_string().into());
     }

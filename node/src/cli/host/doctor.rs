@@ -6,31 +6,48 @@
 //! Must never: change the host, or say more of an agent than its status does.
 
 mod peers;
+pub(crate) mod ports;
 
-use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 
-use runtime::Protocol;
+use clap::Args;
 use runtime::doctor::{Finding, Host, State, Trials, diagnose, worst};
 use runtime::gpu::Gpus;
-use runtime::net::{InputRules, PortAccess};
 use serde_json::json;
+use starling_agent::host::programs::{self, RESTIC_FIX};
 use starling_api::types::Status;
 
+use self::ports::ClosedPort;
 use crate::cli::block_on;
 use crate::cli::errors::{FAILED, Failed};
 use crate::cli::host::paths::Places;
-use crate::cli::host::settings;
+use crate::cli::host::settings::{self, Settings};
+use crate::cli::host::up::{member_address, operator_address};
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 use crate::client::door::Door;
 
-/// The members' port where `--listen` names none, and the operators' above it.
-const MEMBERS: u16 = 7827;
+/// `node add` sets the hidden ones by their variables, which the program of any release accepts.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DoctorArgs {
+    /// Instead, test the ports between this node and the other members
+    #[arg(long)]
+    peers: bool,
+    #[arg(long, hide = true, env = "STARLING_LISTEN", value_delimiter = ',', value_parser = member_address)]
+    listen: Vec<SocketAddr>,
+    #[arg(long, hide = true, env = "STARLING_OPERATOR_LISTEN", value_parser = operator_address)]
+    operator_listen: Option<SocketAddr>,
+    #[arg(long, hide = true, env = "STARLING_PLANNED_LISTENERS", value_delimiter = ',')]
+    planned_listeners: Vec<SocketAddr>,
+}
 
 /// `starling doctor`.
-pub(crate) fn run(places: &Places, out: Output) -> Result<u8, Failed> {
+pub(crate) fn run(args: DoctorArgs, places: &Places, out: Output) -> Result<u8, Failed> {
+    let DoctorArgs { peers, listen, operator_listen, planned_listeners } = args;
+    if peers {
+        let door = Door::Unix(places.socket_to_ask().to_owned());
+        return report(block_on(peers::findings(&door))?, &[], out);
+    }
     // First: it forks, and asking an agent may begin threads.
     let trials = Trials::run(&places.data);
     let status = ask(places)?;
@@ -38,44 +55,45 @@ pub(crate) fn run(places: &Places, out: Output) -> Result<u8, Failed> {
     let mut findings = diagnose(&host);
     let gpus = Gpus::find(&settings::descriptions(places)?);
     findings.extend(runtime::gpu::findings(&gpus, host.ground.uid));
-    findings.extend(storage().into_iter().filter(|_| host.ground.uid == 0));
-    findings.extend(with_firewall(ports(status.as_ref(), &free), &sockets(status.as_ref())));
+    if host.ground.uid == 0 {
+        findings.extend([replication(), block_on(async { Ok(backups().await) })?]);
+    }
+    let given = Settings { listen, operator_listen, ..Settings::default() };
+    let settings = given.or(Settings::load(&places.data).unwrap_or_default());
+    let (found, closed) = ports::check(status.as_ref(), &settings, &planned_listeners, places);
+    findings.extend(found);
     findings.extend(agent(status.as_ref(), places, &findings));
-    report(findings, out)
+    report(findings, &closed, out)
 }
 
-/// `starling doctor --peers`.
-pub(crate) fn run_on_peers(places: &Places, out: Output) -> Result<u8, Failed> {
-    report(block_on(peers::findings(&Door::Unix(places.socket_to_ask().to_owned())))?, out)
-}
-
-/// What replicated volumes and backups need.
-fn storage() -> [Finding; 2] {
-    let replication = match mirror::mounts::obstacle() {
-        None => Finding::ok("replication", "FUSE, loop devices and e2fsprogs are available"),
-        Some(obstacle) => {
-            let (what, fix) = obstacle.split_once("; ").unwrap_or((&obstacle, "run it as root"));
-            Finding::warn(
-                "replication",
-                format!("this host can hold no replicated volume: {what}"),
-                fix,
-            )
-        }
+fn replication() -> Finding {
+    let Some(obstacle) = mirror::mounts::obstacle() else {
+        return Finding::ok("replication", "FUSE, loop devices and e2fsprogs are available");
     };
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let backups =
-        match std::env::split_paths(&path).any(|directory| directory.join("restic").is_file()) {
-            true => "restic is installed",
-            false => "restic is not installed; install it before `starling backup configure`",
-        };
-    [replication, Finding::ok("backups", backups)]
+    let (what, fix) = obstacle.split_once("; ").unwrap_or((&obstacle, "run it as root"));
+    Finding::warn("replication", format!("this host can hold no replicated volume: {what}"), fix)
 }
 
-fn report(findings: Vec<Finding>, out: Output) -> Result<u8, Failed> {
+/// If the cluster has backups, its agent reports a missing restic.
+async fn backups() -> Finding {
+    const NAME: &str = "backups";
+    if programs::find("restic").is_none() {
+        return Finding::ok(
+            NAME,
+            "restic is not installed; install it before `starling backup configure`",
+        );
+    }
+    match programs::old_restic().await {
+        Some(version) => Finding::warn(NAME, format!("restic {version} is too old"), RESTIC_FIX),
+        None => Finding::ok(NAME, "restic is installed"),
+    }
+}
+
+fn report(findings: Vec<Finding>, closed: &[ClosedPort], out: Output) -> Result<u8, Failed> {
     let state = worst(&findings);
     match out.format {
         Format::Json => {
-            let document = json!({ "state": state, "findings": findings });
+            let document = json!({ "state": state, "findings": findings, "closed_ports": closed });
             out.json(document.to_string().as_bytes())?;
         }
         Format::Quiet => {
@@ -131,116 +149,6 @@ fn summary(findings: &[Finding]) -> String {
     }
 }
 
-/// Whether a port can be had: `udp` or `tcp`, and its number.
-type Port<'a> = &'a dyn Fn(&str, u16) -> io::Result<()>;
-
-fn free(protocol: &str, port: u16) -> io::Result<()> {
-    let address = (Ipv4Addr::UNSPECIFIED, port);
-    match protocol {
-        "udp" => UdpSocket::bind(address).map(drop),
-        _ => TcpListener::bind(address).map(drop),
-    }
-}
-
-fn ports(status: Option<&Status>, free: Port<'_>) -> Vec<Finding> {
-    const NAME: &str = "ports";
-    if let Some(status) = status {
-        // The agent's own word; whether others hear it there only they can say.
-        let listens = status.addresses.iter().chain(&status.operator_addresses);
-        let listens: Vec<_> = listens.map(String::as_str).collect();
-        return vec![Finding::ok(NAME, format!("the agent listens at {}", listens.join(" ")))];
-    }
-    let wanted = [("udp", MEMBERS), ("tcp", MEMBERS), ("udp", MEMBERS + 1)];
-    let found: Vec<_> = wanted
-        .into_iter()
-        .filter_map(|(protocol, port)| {
-            let error = free(protocol, port).err()?;
-            let flag = if protocol == "udp" { "-lunp" } else { "-ltnp" };
-            let what = match error.kind() {
-                ErrorKind::AddrInUse => {
-                    format!("{protocol} port {port} is taken by another program")
-                }
-                _ => format!("cannot bind {protocol} port {port}: {error}"),
-            };
-            let fix = format!(
-                "starling up --listen 0.0.0.0:{}   or free it: ss {flag} 'sport = :{port}' \
-                 shows the process",
-                MEMBERS + 10
-            );
-            Some(Finding::fail(NAME, what, fix))
-        })
-        .collect();
-    if found.is_empty() {
-        let what = format!("{MEMBERS} (udp, tcp) and {} (udp) are free", MEMBERS + 1);
-        return vec![Finding::ok(NAME, what)];
-    }
-    found
-}
-
-/// The socket in a member's multiaddress.
-fn socket_of(address: &str) -> Option<(Protocol, SocketAddr)> {
-    let mut parts = address.split('/').skip(2);
-    let (ip, protocol, port) = (parts.next()?, parts.next()?, parts.next()?);
-    let protocol = if protocol == "tcp" { Protocol::Tcp } else { Protocol::Udp };
-    Some((protocol, SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)))
-}
-
-/// The sockets that other hosts must reach: the agent's, or the default ones.
-fn sockets(status: Option<&Status>) -> Vec<(Protocol, SocketAddr)> {
-    let Some(status) = status else {
-        let any = |port: u16| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        let (members, operators) = (any(MEMBERS), any(MEMBERS + 1));
-        return vec![
-            (Protocol::Tcp, members),
-            (Protocol::Udp, members),
-            (Protocol::Udp, operators),
-        ];
-    };
-    let members = status.addresses.iter().filter_map(|address| socket_of(address));
-    let operators = status.operator_addresses.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
-    let all = members.chain(operators.map(|socket| (Protocol::Udp, socket)));
-    all.filter(|(_, socket)| !socket.ip().is_loopback()).collect()
-}
-
-/// Adds what the host's firewall does with the sockets to the findings about ports.
-fn with_firewall(mut found: Vec<Finding>, sockets: &[(Protocol, SocketAddr)]) -> Vec<Finding> {
-    if sockets.is_empty() {
-        return found;
-    }
-    let (mut blocked, mut notes) = (BTreeSet::new(), BTreeSet::new());
-    match InputRules::read() {
-        Ok(rules) => {
-            for &(protocol, socket) in sockets {
-                let port = format!("{}/{protocol}", socket.port());
-                match rules.access(protocol, socket) {
-                    PortAccess::Open => {}
-                    PortAccess::Restricted { chain } => {
-                        notes
-                            .insert(format!("{chain} denies {port} except where a rule allows it"));
-                    }
-                    PortAccess::Blocked { chain, fix } => {
-                        blocked.insert((fix, format!("the firewall chain {chain} blocks {port}")));
-                    }
-                }
-            }
-        }
-        Err(error) => {
-            notes.insert(format!("firewall not checked, which needs root and nf_tables ({error})"));
-        }
-    }
-    if InputRules::has_legacy_rules() {
-        notes.insert("the rules of iptables-legacy were not checked".to_owned());
-    }
-    if !blocked.is_empty() {
-        found.retain(|finding| finding.state != State::Ok);
-    }
-    found.extend(blocked.into_iter().map(|(fix, what)| Finding::warn("ports", what, fix)));
-    if let Some(last) = found.last_mut() {
-        last.what.extend(notes.iter().flat_map(|note| ["; ", note.as_str()]));
-    }
-    found
-}
-
 /// What the agent says of itself, as far as nothing above says it already.
 fn agent(status: Option<&Status>, places: &Places, said: &[Finding]) -> Vec<Finding> {
     const NAME: &str = "agent";
@@ -290,23 +198,5 @@ mod tests {
         );
         assert_eq!(summary(&findings), "1 of 4 checks failed, 2 with warnings");
         assert_eq!(summary(&findings[..1]), "no problems found");
-    }
-
-    #[test]
-    fn a_taken_port_fails_with_another_to_take() {
-        assert_eq!(
-            ports(None, &|_, _| Ok(())),
-            [Finding::ok("ports", "7827 (udp, tcp) and 7828 (udp) are free")]
-        );
-        let taken = |protocol: &str, port| match (protocol, port) {
-            ("tcp", MEMBERS) => Err(io::Error::from(ErrorKind::AddrInUse)),
-            _ => Ok(()),
-        };
-        let found = ports(None, &taken);
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0].state, State::Fail);
-        assert_eq!(found[0].what, "tcp port 7827 is taken by another program");
-        let fix = found[0].fix.as_deref().expect("a fix");
-        assert!(fix.starts_with("starling up --listen 0.0.0.0:7837   "), "{fix}");
     }
 }

@@ -1,5 +1,5 @@
-//! Applies the listeners, release keys and `--allow-reboot` of `up` to a running agent, by restarting it.
-//! Its tasks keep running.
+//! Applies the listeners, release keys, `--advertise` and `--allow-reboot` of `up` to a running agent,
+//! by restarting it. Its tasks keep running.
 //!
 //! Invariant: if the agent cannot start with the new settings, it starts with the previous ones.
 
@@ -31,6 +31,7 @@ pub(super) fn apply(
     let saved = Settings::load(&places.data)?;
     let wanted = given.clone().or(saved.clone());
     if wanted.tcp == saved.tcp
+        && wanted.advertise == saved.advertise
         && wanted.release_keys == saved.release_keys
         && wanted.allow_reboot.unwrap_or(false) == saved.allow_reboot.unwrap_or(false)
     {

@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) listen: Vec<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<Vec<std::net::IpAddr>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) operator_listen: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cpu_milli: Option<u64>,
@@ -94,6 +96,7 @@ impl Settings {
         Self {
             name: self.name.or(others.name),
             listen: if self.listen.is_empty() { others.listen } else { self.listen },
+            advertise: self.advertise.or(others.advertise),
             operator_listen: self.operator_listen.or(others.operator_listen),
             cpu_milli: self.cpu_milli.or(others.cpu_milli),
             memory_bytes: self.memory_bytes.or(others.memory_bytes),
@@ -122,6 +125,7 @@ impl Settings {
             socket: places.socket.clone(),
             name: self.name.unwrap_or_else(host_name),
             listen: if self.listen.is_empty() { LISTEN.to_vec() } else { self.listen },
+            advertise: self.advertise.unwrap_or_default(),
             operator_listen: self.operator_listen,
             capacity_cpu_milli: self.cpu_milli,
             capacity_memory: self.memory_bytes,

@@ -37,6 +37,8 @@ const JOINED: &str = "joined";
 
 const PORT: u16 = 7827;
 const OPERATOR_PORT: u16 = 7828;
+/// Each takes two of the 32 addresses of a card.
+const ADVERTISED_MAX: usize = 2;
 
 /// How long a killed agent's socket may still take connections and break them off.
 const DYING_FOR: Duration = Duration::from_secs(5);
@@ -53,6 +55,11 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "ADDR", env = "STARLING_LISTEN", value_delimiter = ',',
         value_parser = member_address, help_heading = "This host")]
     listen: Vec<SocketAddr>,
+    /// Addresses that lead to this host although it does not hold them, as with 1:1 NAT; repeated
+    /// or comma-separated, or `none`
+    #[arg(long, value_name = "IP", env = "STARLING_ADVERTISE", value_delimiter = ',',
+        value_parser = advertised, help_heading = "This host")]
+    advertise: Vec<Advertised>,
     /// Address for remote operators: IP[:PORT]; defaults to the --listen port plus one
     #[arg(long, value_name = "ADDR", env = "STARLING_OPERATOR_LISTEN",
         value_parser = operator_address, help_heading = "This host")]
@@ -182,19 +189,35 @@ fn address(text: &str, port: u16) -> Result<SocketAddr, String> {
     })
 }
 
-fn member_address(text: &str) -> Result<SocketAddr, String> {
+/// An address, or `none`.
+#[derive(Clone, Copy, Debug)]
+struct Advertised(Option<IpAddr>);
+
+fn advertised(text: &str) -> Result<Advertised, &'static str> {
+    match text.parse::<IpAddr>() {
+        Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => Ok(Advertised(Some(ip))),
+        Err(_) if text == "none" => Ok(Advertised(None)),
+        _ => Err(
+            "use an IP address without a port, such as 203.0.113.7; the ports must be this host's",
+        ),
+    }
+}
+
+pub(super) fn member_address(text: &str) -> Result<SocketAddr, String> {
     address(text, PORT)
 }
 
-fn operator_address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn operator_address(text: &str) -> Result<SocketAddr, String> {
     address(text, OPERATOR_PORT)
 }
 
 impl HostArgs {
-    fn settings(self) -> Settings {
+    pub(crate) fn settings(self) -> Settings {
         Settings {
             name: self.name,
             listen: self.listen,
+            advertise: (!self.advertise.is_empty())
+                .then(|| self.advertise.into_iter().filter_map(|own| own.0).collect()),
             operator_listen: self.operator_listen,
             cpu_milli: self.cpus,
             memory_bytes: self.memory,
@@ -296,6 +319,12 @@ impl Start {
         runs_already: impl Fn(&Status) -> Result<&'static str, Complaint>,
     ) -> Result<u8, Failed> {
         let said = self.host.settings();
+        if said.advertise.as_ref().is_some_and(|all| all.len() > ADVERTISED_MAX) {
+            let message = format!("a node advertises at most {ADVERTISED_MAX} addresses");
+            return Err(Complaint::new("usage", message)
+                .hint("name one of each IP version")
+                .into());
+        }
         let some_said = !said.is_empty();
         let mut use_service =
             !self.no_service && service::check_supported(&places.data, &places.socket).is_ok();

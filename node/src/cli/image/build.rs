@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
 use gossip_core::container::{architecture_of, local_architecture};
-use starling_agent::images::build::{self, Store};
+use starling_agent::images::build::{self, Builder, Store};
 use starling_api::file::compose::Build;
 use starling_api::image_types::ImageDetail;
 use starling_api::job::listed::Pair;
@@ -23,10 +23,17 @@ use crate::cli::interrupt::or_interrupt;
 use crate::cli::output::{Format, Output};
 use crate::client::Client;
 
-pub(crate) const ABOUT: &str = "It uses Buildah, or else Docker or BuildKit, on this host. Base images come from the cluster if it has them.\n\n\
+pub(crate) const ABOUT: &str = "It uses the best builder on this host: Docker with BuildKit, then Buildah, then an older Docker or a BuildKit daemon. Base images come from the cluster if it has them.\n\n\
     Examples:\n  \
     starling build -t app:1 .\n  \
     starling build -t app:dev --target dev --build-arg VERSION=2 -f docker/Dockerfile .";
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct BuilderArgs {
+    /// Build with docker, buildah or buildkit [default: STARLING_BUILDER, or the best one present]
+    #[arg(long, value_name = "NAME")]
+    builder: Option<Builder>,
+}
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BuildArgs {
@@ -57,6 +64,8 @@ pub(crate) struct BuildArgs {
     /// Pull base images from their registries
     #[arg(long)]
     pull: bool,
+    #[command(flatten)]
+    builder: BuilderArgs,
     /// The directory that COPY reads from
     context: PathBuf,
 }
@@ -80,11 +89,12 @@ pub(in crate::cli) async fn run(
         pull: args.pull,
         ..Build::default()
     };
-    or_interrupt(async { image(&build, client, out).await?.tell("built", out) }).await
+    or_interrupt(async { image(&build, args.builder, client, out).await?.tell("built", out) }).await
 }
 
 pub(in crate::cli) async fn image(
     build: &Build,
+    BuilderArgs { builder }: BuilderArgs,
     client: &mut Client,
     out: Output,
 ) -> Result<Done, Failed> {
@@ -110,7 +120,7 @@ pub(in crate::cli) async fn image(
         }
         kept
     };
-    let building = async { build::run(&build, &mut Cluster(client), &{ output }).await };
+    let building = async { build::run(&build, builder, &mut Cluster(client), &{ output }).await };
     let (built, last_output) = tokio::join!(building, show);
     let built = built.map_err(|it| {
         if last_output.is_empty() { it } else { it.because(String::from_utf8_lossy(&last_output)) }

@@ -48,6 +48,8 @@ pub struct RegistryOptions {
     pub speak: BTreeMap<String, Speak>,
     /// Files of PEM certificates that are trusted beside the system's.
     pub authorities: Vec<PathBuf>,
+    /// More of them, as PEM.
+    pub certificates: String,
     /// How long to wait for what.
     pub patience: Patience,
 }

@@ -52,6 +52,7 @@ pub(super) enum Content {
 pub(super) struct Transport {
     patience: Patience,
     authorities: Vec<PathBuf>,
+    certificates: String,
     proxies: Proxies,
     /// Read before the first TLS connection.
     tls: OnceCell<ClientConfig>,
@@ -73,6 +74,7 @@ impl Transport {
         Self {
             patience: options.patience.clone(),
             authorities: options.authorities.clone(),
+            certificates: options.certificates.clone(),
             proxies: options.proxies.clone(),
             tls: OnceCell::new(),
             pools: Mutex::default(),
@@ -189,9 +191,11 @@ impl Transport {
         if target.server.speak == Speak::Plain && !is_proxy_secure {
             return Trust::empty().client_config().map_err(|error| failed(io::Error::other(error)));
         }
-        let (files, host) = (self.authorities.clone(), target.server.authority());
+        let (files, pem, host) =
+            (self.authorities.clone(), self.certificates.clone(), target.server.authority());
         let read = async move {
-            let read = tokio::task::spawn_blocking(move || verifier::client_config(&files, &host));
+            let read =
+                tokio::task::spawn_blocking(move || verifier::client_config(&files, &pem, &host));
             read.await.unwrap_or_else(|error| Err(failed(io::Error::from(error))))
         };
         self.tls.get_or_try_init(|| read).await.cloned()

@@ -18,9 +18,14 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Signa
 use super::RegistryError;
 use crate::http::Trust;
 
-/// Trusts the host's authorities and those in `files`. Errors name `host`. Blocks.
-pub(super) fn client_config(files: &[PathBuf], host: &str) -> Result<ClientConfig, RegistryError> {
+/// Trusts the host's authorities and those in `files` and `pem`. Errors name `host`. Blocks.
+pub(super) fn client_config(
+    files: &[PathBuf],
+    pem: &str,
+    host: &str,
+) -> Result<ClientConfig, RegistryError> {
     let mut trust = Trust::host();
+    trust.add_valid(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect());
     for path in files {
         let bad = |source| RegistryError::Authorities { path: path.clone(), source };
         let certificates = CertificateDer::pem_file_iter(path)

@@ -25,6 +25,8 @@ pub enum PortAccess {
         chain: String,
         /// The command that opens the port.
         fix: String,
+        /// Whether that is a command of ufw or firewalld, whose effect outlasts a reboot.
+        is_permanent: bool,
     },
 }
 
@@ -60,7 +62,12 @@ impl InputRules {
             let Some(verdict) = dropped(base, packet) else { continue };
             let chain = base.path();
             if !verdict.has_exceptions {
-                return PortAccess::Blocked { chain, fix: fix(base, protocol, socket.port()) };
+                let is_permanent = base.is_firewalld() || base.is_ufw();
+                return PortAccess::Blocked {
+                    chain,
+                    fix: fix(base, protocol, socket.port()),
+                    is_permanent,
+                };
             }
             access = PortAccess::Restricted { chain };
         }

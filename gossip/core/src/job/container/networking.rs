@@ -80,6 +80,8 @@ pub struct Route {
 #[serde(rename_all = "kebab-case")]
 pub enum Tls {
     Acme,
+    /// The cluster's own certificate authority.
+    Cluster,
     /// A secret of the job's namespace that holds the chain and the key as PEM.
     Secret(String),
 }
@@ -116,7 +118,7 @@ impl Networking {
         all.retain(|it| it.name != DEFAULT_NETWORK);
         all.extend(self.routes.iter().filter_map(|route| match &route.tls {
             Some(Tls::Secret(name)) => Some(ObjectName::new(Kind::Secret, namespace, name)),
-            Some(Tls::Acme) | None => None,
+            Some(Tls::Acme | Tls::Cluster) | None => None,
         }));
         all
     }
@@ -186,23 +188,32 @@ impl Route {
         match &self.tls {
             _ if self.port == 0 => Err("a route's port is 1 to 65535".to_owned()),
             Some(Tls::Acme) if self.host.starts_with('*') => {
-                Err("ACME cannot issue a wildcard certificate; use tls=secret:NAME".to_owned())
+                Err("ACME cannot issue a wildcard certificate; use tls=cluster or tls=secret:NAME"
+                    .to_owned())
+            }
+            Some(Tls::Cluster)
+                if self.host == "*" || self.host.parse::<std::net::IpAddr>().is_ok() =>
+            {
+                Err("tls=cluster needs a DNS name, such as app.internal or *.site.internal"
+                    .to_owned())
             }
             Some(Tls::Secret(name)) => check_object_name(name),
-            Some(Tls::Acme) | None => Ok(()),
+            Some(Tls::Acme | Tls::Cluster) | None => Ok(()),
         }
     }
 }
 
-/// `HOST[/PATH]:PORT[,tls=acme|secret:NAME]`.
+/// `HOST[/PATH]:PORT[,tls=acme|cluster|secret:NAME]`.
 impl FromStr for Route {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let usage = || "use HOST[/PATH]:PORT[,tls=acme|secret:NAME], such as app.example.com:80";
+        let usage =
+            || "use HOST[/PATH]:PORT[,tls=acme|cluster|secret:NAME], such as app.example.com:80";
         let (target, tls) = match text.split_once(',') {
             None => (text, None),
             Some((target, "tls=acme")) => (target, Some(Tls::Acme)),
+            Some((target, "tls=cluster")) => (target, Some(Tls::Cluster)),
             Some((target, option)) => {
                 let name = option.strip_prefix("tls=secret:").ok_or_else(usage)?;
                 (target, Some(Tls::Secret(name.to_owned())))
@@ -232,6 +243,7 @@ impl fmt::Display for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Acme => f.write_str("acme"),
+            Self::Cluster => f.write_str("cluster"),
             Self::Secret(name) => write!(f, "secret:{name}"),
         }
     }
@@ -243,15 +255,32 @@ mod tests {
 
     #[test]
     fn a_route_prints_what_it_parses() {
-        for text in ["a.example:80", "a.example/api/v1:8080,tls=acme", "*.a:1,tls=secret:c", "*:80"]
-        {
+        for text in [
+            "a.example:80",
+            "a.example/api/v1:8080,tls=acme",
+            "*.a:1,tls=secret:c",
+            "*:80",
+            "*.a:1,tls=cluster",
+        ] {
             assert_eq!(text.parse::<Route>().expect(text).to_string(), text);
         }
         assert_eq!(
             "A.example/x/:80".parse::<Route>().expect("valid").to_string(),
             "a.example/x:80"
         );
-        for text in ["", "a", "a:0", "a:x", ":80", "a b:80", "a/\r:80", "*.a:1,tls=acme", "a:1,x"] {
+        for text in [
+            "",
+            "a",
+            "a:0",
+            "a:x",
+            ":80",
+            "a b:80",
+            "a/\r:80",
+            "*.a:1,tls=acme",
+            "a:1,x",
+            "*:1,tls=cluster",
+            "192.0.2.1:1,tls=cluster",
+        ] {
             assert!(text.parse::<Route>().is_err(), "{text:?}");
         }
     }

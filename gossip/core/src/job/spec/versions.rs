@@ -5,12 +5,12 @@
 //! a new row, which lets that release still run the jobs without it.
 
 use super::{GroupSpec, Heal, JobSpec, OnLoss, Program, TaskSpec};
-use crate::job::container::MountSpec;
+use crate::job::container::{MountSpec, Tls};
 use crate::job::limits::LimitKind;
 use crate::job::pool::ITEMS_MAX;
 
 /// The newest format that this build reads and writes.
-pub const SPEC_VERSION: u32 = 27;
+pub const SPEC_VERSION: u32 = 28;
 
 pub(super) const FIRST_VERSION: u32 = 1;
 
@@ -63,6 +63,14 @@ fn group_format(group: &GroupSpec) -> u32 {
         (25, group.has_mesos_options()),
         (26, group.project_volume().is_some()),
         (27, any(|task| task.hooks.is_some() || task.discards_output)),
+        (
+            28,
+            any(|task| {
+                let mut routes =
+                    task.run.container().into_iter().flat_map(|own| &own.networking.routes);
+                routes.any(|route| route.tls == Some(Tls::Cluster))
+            }),
+        ),
     ])
 }
 

@@ -7,9 +7,9 @@ use starling_core::effect::Input;
 
 use super::shutdown::Shutdown;
 use super::{Ended, Running};
+use crate::agent::stop_order::longest_stop;
 use crate::maintenance::running_peers;
 use crate::store::{Exited, How};
-use crate::tasks::stop_order::longest_stop;
 use crate::volumes::mirrors;
 
 /// How long tasks get to end when the agent goes down with them, beyond the longest of their graces.

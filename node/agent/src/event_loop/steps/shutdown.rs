@@ -12,11 +12,11 @@ use starling_core::effect::Input;
 use tokio::sync::mpsc::Receiver;
 
 use super::Running;
+use crate::agent::stop_order;
 use crate::host::launch::naming;
 use crate::host::systemd;
 use crate::network::Leaving;
 use crate::tasks::pod::probes::Prober;
-use crate::tasks::stop_order;
 
 /// Time for a task to exit after the SIGKILL that ends its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

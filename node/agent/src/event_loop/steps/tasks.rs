@@ -19,11 +19,12 @@ use starling_core::ledger::AllocationId;
 use starling_core::worker::allocation::Allocation;
 
 use super::{Done, Running};
+use crate::agent::stop_order;
 use crate::host::budget;
 use crate::host::launch::naming;
 use crate::network::{self, Leaving};
+use crate::tasks::machine;
 use crate::tasks::pod::probes::Prober;
-use crate::tasks::{machine, stop_order};
 
 /// The output of so many tasks goes at a time: each takes a thread.
 const REMOVALS_MAX: usize = 16;

@@ -96,18 +96,9 @@ pub async fn preview(
     Some(of(&launch, here, name, image.unwrap_or(&unknown)).await)
 }
 
-/// A plain process that runs a command of this program as a user of its own. It uses the agent's proxy.
+/// A plain process that runs a command of this program as a user of its own.
 pub(crate) fn helper(id: TaskId, command: &str, data: &std::path::Path) -> runtime::Launch {
-    const INHERITED: [&str; 8] = [
-        "HTTPS_PROXY",
-        "https_proxy",
-        "HTTP_PROXY",
-        "http_proxy",
-        "NO_PROXY",
-        "no_proxy",
-        "SSL_CERT_FILE",
-        "GIT_SSL_CAINFO",
-    ];
+    const INHERITED: [&str; 2] = ["SSL_CERT_FILE", "GIT_SSL_CAINFO"];
     let mut request = runtime::Launch::new(id, ["/proc/self/exe", command]);
     request.env.insert("PATH".to_owned(), PATH.to_owned());
     request.env.extend(

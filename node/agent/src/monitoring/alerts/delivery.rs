@@ -49,11 +49,7 @@ pub(super) struct Http(Client);
 
 impl Http {
     /// It reads the host's CAs, and so blocks.
-    pub(super) fn new() -> Result<Self, DeliveryError> {
-        Self::with_proxies(Proxies::default().or_environment())
-    }
-
-    fn with_proxies(proxies: Proxies) -> Result<Self, DeliveryError> {
+    pub(super) fn new(proxies: Proxies) -> Result<Self, DeliveryError> {
         let tls = tls::client_config(None).map_err(|error| DeliveryError::Tls(chain(&*error)))?;
         Ok(Self(Client::new(tls, proxies).bypassing_local()))
     }
@@ -106,7 +102,7 @@ mod tests {
 
     fn behind(proxy: &str, no_proxy: &str) -> Http {
         let (proxy, no_proxy) = (Some(proxy.to_owned()), Some(no_proxy.to_owned()));
-        Http::with_proxies(Proxies { http_proxy: proxy.clone(), https_proxy: proxy, no_proxy })
+        Http::new(Proxies { http_proxy: proxy.clone(), https_proxy: proxy, no_proxy })
             .expect("a client")
     }
 

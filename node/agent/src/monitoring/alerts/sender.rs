@@ -114,6 +114,8 @@ struct Sender {
     paces: BTreeMap<String, Pace>,
     deliveries: JoinSet<(Receiver, Content, Result<(), DeliveryError>)>,
     http: Option<Http>,
+    /// Those of `http`.
+    proxies: runtime::http::Proxies,
     /// Since when every delivery has failed.
     failing_since: Option<Instant>,
 }
@@ -163,8 +165,11 @@ impl Sender {
                 self.queue.push(notification);
             }
         }
-        if self.http.is_none() {
-            self.http = tokio::task::spawn_blocking(Http::new).await.ok().and_then(Result::ok);
+        let proxies = crate::objects::defaults::own_proxies(agent).await?;
+        if self.http.is_none() || self.proxies != proxies {
+            self.proxies = proxies.clone();
+            self.http =
+                tokio::task::spawn_blocking(|| Http::new(proxies)).await.ok().and_then(Result::ok);
         }
         for receiver in receivers {
             self.start(agent, now, receiver);

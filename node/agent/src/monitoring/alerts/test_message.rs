@@ -59,7 +59,9 @@ impl Alerts {
         .since(now);
         let message =
             [Notification { status: Status::Firing, at: now, problem: test.problem().clone() }];
-        let http = tokio::task::spawn_blocking(Http::new).await.map_err(|_cancelled| Gone)?;
+        let proxies = crate::objects::defaults::own_proxies(&self.agent).await?;
+        let http =
+            tokio::task::spawn_blocking(|| Http::new(proxies)).await.map_err(|_cancelled| Gone)?;
         let deliver = async |(name, stored): (String, StoredValue)| {
             let error = match (&http, decrypt(&stored, &facts.key)) {
                 (Err(error), _) => Some(error.to_string()),

@@ -39,6 +39,12 @@ pub(super) fn conditions(reader: Reader<'_>, flaws: BTreeMap<NodeId, Flaw>) -> V
     all.extend(core.state().nodes().filter_map(|(node, _)| lost(core, now, node)));
     for (node, card) in core.state().nodes() {
         all.extend(flapping(&card.name, core.flaps(node, now.moment)));
+        all.extend(card.lacks.iter().filter(|_| !core.is_lost(node)).map(|lack| {
+            let warning = format!("{} {}", card.name, lack.what);
+            let condition =
+                Condition::new(Code::RequirementMissing, &card.name, warning.clone(), &lack.fix);
+            condition.on_node(&card.name).with_warning(format!("{warning}; fix: {}", lack.fix))
+        }));
         let conditions = core.node_conditions(node).filter(|_| !core.is_lost(node));
         all.extend(conditions.filter_map(|condition| unfit(&card.name, condition)));
     }

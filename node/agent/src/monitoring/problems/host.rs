@@ -10,7 +10,7 @@ use starling_api::times;
 use starling_core::Core;
 use starling_core::problems::{Code, Condition};
 
-use crate::agent::Facts;
+use crate::agent::{Agent, Facts};
 use crate::host::tls::Validity;
 use crate::host::usage::Space;
 
@@ -35,9 +35,10 @@ impl State {
     }
 
     /// It reads the disk, so it must not run on the event loop.
-    pub(super) fn conditions(mut self, facts: &Facts, now: WallTime) -> Vec<Condition> {
+    pub(super) fn conditions(mut self, agent: &Agent, now: WallTime) -> Vec<Condition> {
+        let facts = &agent.facts;
         self.conditions.extend(disk(&facts.name, &facts.data, self.is_full.then_some(self.room)));
-        let expiry = facts.certificate.as_deref().and_then(|pem| Validity::of(pem)?.expiry(now));
+        let expiry = agent.certificate().and_then(|pem| Validity::of(&pem)?.expiry(now));
         self.conditions.extend(expiry.map(|expiry| {
             let cause =
                 format!("the certificate of the HTTPS listeners of {} {expiry}", facts.name);

@@ -2,7 +2,8 @@
 
 use starling_api::access::Role;
 use starling_api::network::{
-    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, NetworkView, OverlayView, ServiceView,
+    AddAddress, AddressView, ConfigureOverlay, CreateNetwork, IssuedCertificates, NetworkView,
+    OverlayView, RetryCertificates, ServiceView,
 };
 use starling_api::types::Accepted;
 use starling_core::effect::Ack;
@@ -84,6 +85,15 @@ impl Service {
     ) -> Result<Accepted, ServiceError> {
         principal.authorize_cluster(Role::Admin, "remove_address")?;
         self.parts.network.remove_address(principal, address, ack).await
+    }
+
+    pub async fn retry_certificates(
+        &self,
+        principal: &Principal,
+        request: RetryCertificates,
+    ) -> Result<IssuedCertificates, ServiceError> {
+        principal.authorize(Role::Deployer, "retry_certificates")?;
+        self.parts.network.retry_certificates(principal, request).await
     }
 
     pub async fn inspect_overlay(

@@ -502,7 +502,7 @@ impl Needs<'_> {
             Some(Tls::Secret(name)) => {
                 self.all.push(Need::Object(ObjectName::new(Kind::Secret, self.namespace, name)))
             }
-            Some(Tls::Acme) | None => {}
+            Some(Tls::Acme | Tls::Cluster) | None => {}
         }
     }
 }

@@ -181,11 +181,7 @@ impl VolumeManager {
         }
         call(self, node, Call::Create(name.clone(), wanted, from)).await?;
         admission.is_done = true;
-        let voters = |core: &Core, _| {
-            let nodes = core.state().nodes();
-            nodes.filter(|(node, card)| card.mirror_port.is_some() && !core.is_lost(node)).count()
-                + usize::from(super::tiebreaker::is_working(core))
-        };
+        let voters = |core: &Core, _| core.state().voters_among(|node| !core.is_lost(node));
         self.await_healthy(name, self.agent.store.look(voters).await? > 2).await
     }
 

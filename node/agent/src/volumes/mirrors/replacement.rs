@@ -9,6 +9,7 @@ use starling_core::Core;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::agent::stop_order::longest_stop;
 use crate::volumes::VolumeManager;
 
 /// Beyond the grace periods of the tasks.
@@ -74,10 +75,7 @@ impl VolumeManager {
     /// the old daemon goes on.
     pub(crate) async fn replace_mirror_daemon(&self) -> Result<(), axum::BoxError> {
         let mounted = Vec::from_iter(self.mirrors.mounted().map(|(id, _)| id));
-        // Tasks that depend on each other stop one after another.
-        let grace =
-            |core: &Core, _| core.allocations().values().map(|own| own.whole_grace_ms()).sum();
-        let limit = UNMOUNT_WITHIN + Duration::from_millis(self.agent.store.look(grace).await?);
+        let limit = UNMOUNT_WITHIN + self.agent.store.look(|core, _| longest_stop(core)).await?;
         let mut daemon = self.mirrors.replacement.0.subscribe();
         _ = timeout(
             limit,

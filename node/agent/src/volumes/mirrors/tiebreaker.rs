@@ -3,13 +3,13 @@
 mod address;
 mod commands;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use gossip_core::mirror::tiebreaker_object;
 use gossip_core::object::{Body, Kind};
 use mirror::TiebreakerUse;
 use mirror::tiebreaker::Settings;
+use runtime::http::Proxies;
 use serde::{Deserialize, Serialize};
 use starling_api::volumes::backups::Repository;
 use starling_core::Core;
@@ -18,7 +18,7 @@ use starling_core::view::mirror_views::MirrorPlacement;
 
 pub(crate) use self::commands::{PATH, called};
 use crate::agent::Agent;
-use crate::objects::StoredValue;
+use crate::objects::{StoredValue, defaults};
 
 /// The value of its object, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -34,34 +34,42 @@ pub(super) struct Tiebreaker {
 }
 
 impl Stored {
-    fn open(self) -> Result<Tiebreaker, starling_api::types::Complaint> {
+    fn open(self, proxies: Proxies) -> Result<Tiebreaker, starling_api::types::Complaint> {
         let (address, secret) =
-            (address::of(&self.repository)?, mirror::tiebreaker::Secret(self.secret));
+            (address::of(&self.repository, proxies)?, mirror::tiebreaker::Secret(self.secret));
         Ok(Tiebreaker { repository: self.repository, settings: Settings { address, secret } })
     }
 }
 
-/// The version that was decrypted last.
+/// Its object, and the one that has the cluster's proxy.
+pub(super) struct Sealed(StoredValue, Option<StoredValue>);
+
+type Versions = (Arc<Body>, Option<Arc<Body>>);
+
+/// The versions that were decrypted last.
 #[derive(Debug, Default)]
-pub(super) struct Cache(Mutex<Option<(Arc<Body>, Tiebreaker)>>);
+pub(super) struct Cache(Mutex<Option<(Versions, Tiebreaker)>>);
 
 impl Cache {
     /// `None` also until a new member has its key.
-    pub(super) fn open(&self, agent: &Agent, sealed: Option<StoredValue>) -> Option<Tiebreaker> {
+    pub(super) fn open(&self, agent: &Agent, sealed: Option<Sealed>) -> Option<Tiebreaker> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (sealed, old) = (sealed?, known.take());
+        let (Sealed(own, shared), old) = (sealed?, known.take());
+        let shared = shared.filter(StoredValue::has_key);
+        let versions = (Arc::clone(&own.body), shared.as_ref().map(|own| Arc::clone(&own.body)));
         let decrypt = || {
-            let text = sealed.plaintext(Kind::Tiebreaker, &agent.facts.key)?;
-            let opened = serde_json::from_slice::<Stored>(&text).ok()?.open().ok()?;
-            Some((Arc::clone(&sealed.body), opened))
+            let text = own.plaintext(Kind::Tiebreaker, &agent.facts.key)?;
+            let proxies = defaults::proxies(&defaults::open(agent, shared).unwrap_or_default());
+            let opened = serde_json::from_slice::<Stored>(&text).ok()?.open(proxies).ok()?;
+            Some((versions.clone(), opened))
         };
-        *known = old.filter(|(body, _)| *body == sealed.body).or_else(decrypt);
+        *known = old.filter(|(old, _)| *old == versions).or_else(decrypt);
         known.as_ref().map(|(_, opened)| opened.clone())
     }
 }
 
-pub(super) fn sealed(core: &Core) -> Option<StoredValue> {
-    StoredValue::named(core, &tiebreaker_object())
+pub(super) fn sealed(core: &Core) -> Option<Sealed> {
+    Some(Sealed(StoredValue::named(core, &tiebreaker_object())?, defaults::sealed(core)))
 }
 
 fn is_set(core: &Core) -> bool {
@@ -80,22 +88,10 @@ pub(super) fn use_for(core: &Core, placement: Option<&MirrorPlacement>) -> Tiebr
     }
 }
 
-/// Why each reachable node cannot use it, by the node's name.
-fn errors(core: &Core) -> BTreeMap<&str, &str> {
-    let reachable = core.state().nodes().filter(|(node, _)| is_set(core) && !core.is_lost(node));
-    let failing = reachable.filter_map(|(_, card)| {
-        let mut reports = card.volumes.values().filter_map(|copy| copy.mirror.as_deref());
-        Some((&*card.name, reports.find_map(|own| own.tiebreaker_error.as_deref())?))
-    });
-    failing.collect()
-}
-
-pub(crate) fn is_working(core: &Core) -> bool {
-    is_set(core) && errors(core).is_empty()
-}
-
 fn problems(core: &Core) -> Vec<String> {
-    errors(core).iter().map(|(node, error)| format!("{node} cannot use it: {error}")).collect()
+    let mut errors = core.state().tiebreaker_errors(|node| !core.is_lost(node));
+    errors.sort_unstable();
+    errors.iter().map(|(node, error)| format!("{node} cannot use it: {error}")).collect()
 }
 
 pub(crate) fn conditions(core: &Core) -> Option<Condition> {

@@ -91,17 +91,7 @@ impl Loss<'_> {
     }
 
     fn voters_left(&self) -> usize {
-        let cards = self.survivors.iter().filter_map(|node| self.view.cluster.state().node(node));
-        cards.filter(|card| card.mirror_port.is_some()).count()
-            + usize::from(self.has_working_tiebreaker())
-    }
-
-    fn has_working_tiebreaker(&self) -> bool {
-        let state = self.view.cluster.state();
-        let copies = state.nodes().flat_map(|(_, card)| card.volumes.values());
-        let mut reports = copies.filter_map(|copy| copy.mirror.as_deref());
-        state.version_of(&tiebreaker_object()).is_some()
-            && reports.all(|own| own.tiebreaker_error.is_none())
+        self.view.cluster.state().voters_among(|node| self.survivors.contains(node))
     }
 
     fn add_voter(&self) -> &'static str {

@@ -1,24 +1,29 @@
 //! `node add`: installs Starling on hosts through SSH, and joins them.
 //!
-//!     inspect ─▶ install ─▶ doctor ─▶ create or join the cluster ─▶ test the ports
+//!     inspect ─▶ check ─▶ show the plan ─▶ prepare ─▶ create or join the cluster ─▶ test the ports
 //!
-//! Each step does only what a host lacks, so a repeated command resumes. A host that fails does
+//! No host is changed before all are checked. Each step does only what a host lacks, so a repeated command resumes. A host that fails does
 //! not stop the others.
 
 mod cluster;
 mod host;
+mod packages;
+mod plan;
 mod release;
+mod shell;
 
-use clap::{Arg, ArgAction, Args};
+use clap::{Arg, ArgAction, Args, FromArgMatches as _};
 use futures::{StreamExt, stream};
 use serde_json::json;
 use starling_api::remote::SshAddress;
 use starling_api::types::Complaint;
 
 use self::cluster::{Cluster, Founding};
-use self::host::{Checks, Host};
+use self::host::Host;
+use self::plan::Policy;
 use self::release::{Release, ReleaseArgs};
 use crate::cli::errors::{FAILED, Failed};
+use crate::cli::host::settings::Settings;
 use crate::cli::host::up::HostArgs;
 use crate::cli::output::{Format, Output};
 use crate::client::contexts;
@@ -46,6 +51,12 @@ pub(crate) struct AddArgs {
     /// Only warn of failed checks and closed ports, as for a host behind NAT
     #[arg(long)]
     ignore_checks: bool,
+    /// Install no other packages, and open no ports in ufw or firewalld
+    #[arg(long)]
+    no_prepare: bool,
+    /// Only check the hosts, and show what would be done
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     ssh: SshArgs,
     /// Flags for `starling join` on each host
@@ -70,15 +81,20 @@ impl Failures {
             .ok()
     }
 
-    /// Runs a step on all hosts, and returns those that passed.
+    /// Runs a step on all hosts, and returns those that passed. The others lose their upload.
     async fn step(
         &mut self,
         hosts: Vec<Host>,
-        step: impl AsyncFn(&Host) -> Result<(), Complaint>,
+        step: impl AsyncFn(&mut Host) -> Result<(), Complaint>,
     ) -> Vec<Host> {
-        let results = stream::iter(hosts)
-            .map(async |host| (step(&host).await, host))
-            .buffered(PARALLEL_HOSTS);
+        let run = async |mut host: Host| {
+            let result = step(&mut host).await;
+            if result.as_ref().is_err_and(|error| error.code != "unreachable") {
+                host.discard_upload().await;
+            }
+            (result, host)
+        };
+        let results = stream::iter(hosts).map(run).buffered(PARALLEL_HOSTS);
         results
             .filter_map(|(result, host)| {
                 std::future::ready(self.record(host.address(), result).map(|()| host))
@@ -86,10 +102,21 @@ impl Failures {
             .collect()
             .await
     }
+
+    /// Prints the result with `--json`, and returns the exit code.
+    fn finish(self, cluster: Option<&Cluster>, items: &[serde_json::Value]) -> Result<u8, Failed> {
+        if self.out.format == Format::Json {
+            let all =
+                json!({"cluster": cluster.map(Cluster::id), "items": items, "failed": self.all});
+            self.out.json(all.to_string().as_bytes())?;
+        }
+        Ok(if self.all.is_empty() { 0 } else { FAILED })
+    }
 }
 
 impl AddArgs {
-    fn check(&self) -> Result<(), Complaint> {
+    /// Returns the settings that its flags give each host.
+    fn check(&self) -> Result<Settings, Complaint> {
         let usage = |why: &str| {
             Complaint::new("usage", why)
                 .hint("see `starling node add --help` and `starling join --help`")
@@ -113,15 +140,19 @@ impl AddArgs {
                         .trim_start_matches("error: "),
                 )
             })?;
-        if flags.contains_id("name") && self.hosts.len() > 1 {
-            return Err(usage("--name applies to one host at a time"));
+        let settings = HostArgs::from_arg_matches(&flags)
+            .map_err(|error| usage(&error.to_string()))?
+            .settings();
+        let has_address = settings.advertise.as_ref().is_some_and(|all| !all.is_empty());
+        if (settings.name.is_some() || has_address) && self.hosts.len() > 1 {
+            return Err(usage("--name and --advertise apply to one host at a time"));
         }
         for (index, address) in self.hosts.iter().enumerate() {
             if address.socket.is_some() || self.hosts[..index].contains(address) {
                 return Err(usage(&format!("{address} has a path, or is named twice")));
             }
         }
-        Ok(())
+        Ok(settings)
     }
 }
 
@@ -131,7 +162,7 @@ pub(crate) async fn run(
     mut door: Option<Door>,
     out: Output,
 ) -> Result<u8, Failed> {
-    args.check()?;
+    let settings = args.check()?;
     if let Some(name) = args.cluster.as_deref() {
         door = contexts::exists(name).then(|| Door::remote(Some(name), None));
     }
@@ -164,21 +195,36 @@ pub(crate) async fn run(
         hosts.extend(failures.record(address, inspect.await));
     }
     founding.iter().try_for_each(|founding| founding.check(&hosts))?;
-    let check = async |host: &Host, checks| match host.doctor(checks, &args.flags).await {
-        Err(error) if args.ignore_checks && error.code == checks.code() => {
-            error
-                .why
-                .iter()
-                .for_each(|why| out.warn(&format!("{}: warning: {why}", host.address())));
-            Ok(())
+    let policy = Policy {
+        settings,
+        listeners: match &mut cluster {
+            Some(cluster) => cluster.listeners().await?,
+            None => Default::default(),
+        },
+        is_founding: founding.is_some(),
+        ignores_checks: args.ignore_checks,
+        prepares: !args.no_prepare,
+    };
+    let hosts = failures.step(hosts, async |host| policy.check(host).await).await;
+    if args.dry_run {
+        let mut items = Vec::new();
+        for host in &hosts {
+            host.discard_upload().await;
+            let (address, mut steps) = (host.address().to_string(), plan::steps(host));
+            steps
+                .extend(host.status.is_none().then(|| "start its agent in the cluster".to_owned()));
+            for step in steps.iter().filter(|_| out.format == Format::Human) {
+                out.line(&format!("{address}: would {step}"))?;
+            }
+            items.push(json!({"host": address, "steps": steps}));
         }
-        result => result,
-    };
-    let prepare = async |host: &Host| {
-        host.install().await?;
-        check(host, Checks::Host).await
-    };
-    let (mut hosts, mut joined) = (failures.step(hosts, prepare).await, Vec::new());
+        return failures.finish(cluster.as_ref(), &items);
+    }
+    for host in &hosts {
+        plan::steps(host).iter().for_each(|step| host.note(&format!("will {step}")));
+    }
+    let mut hosts = failures.step(hosts, async |host| policy.prepare(host).await).await;
+    let mut joined = Vec::new();
     if let Some(founding) = &founding
         && let Some(first) = founding.start_first(&mut hosts, &args.flags).await
         && failures.record(hosts[0].address(), first).is_some()
@@ -190,13 +236,17 @@ pub(crate) async fn run(
             let result = cluster.join(&mut host, &args.flags).await?;
             joined.extend(failures.record(host.address(), result).map(|()| host));
         }
+        for host in &joined {
+            let _works_without_it =
+                contexts::remember(cluster.id(), host.address(), host.dns_name());
+        }
         if founding.is_some() && cluster.has_this_host().await {
             // A context counts as remote, so it could not use this host's paths.
             contexts::choose(contexts::LOCAL)?;
             out.note("this host is a member, so commands use its agent instead");
         }
     }
-    let added = failures.step(joined, async |host| check(host, Checks::Ports).await).await;
+    let added = failures.step(joined, async |host| policy.test_ports(host).await).await;
     let mut items = Vec::new();
     for (host, node) in
         added.iter().filter_map(|host| Some((host.address(), host.status.as_ref()?)))
@@ -213,8 +263,5 @@ pub(crate) async fn run(
             ))?,
         }
     }
-    if out.format == Format::Json {
-        out.json(json!({"cluster": cluster.as_ref().map(Cluster::id), "items": items, "failed": failures.all}).to_string().as_bytes())?;
-    }
-    Ok(if failures.all.is_empty() { 0 } else { FAILED })
+    failures.finish(cluster.as_ref(), &items)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use gossip_core::id::JobId;
+use gossip_core::spec::reference;
 use starling_api::member_types::NodeDetail;
 use starling_api::text::{few, segment};
 use starling_api::types::impact::{Impact, Outcome};
@@ -119,17 +120,21 @@ impl Progress {
         loop {
             let impact: Impact =
                 client.get(&format!("/v1/impact?node={}", self.node)).await?.parse()?;
-            let verdict = impact.verdict(|_| true).filter(|verdict| !verdict.survives);
-            let Some(verdict) = verdict else { return Ok(()) };
-            let mut jobs = impact.items.iter().flat_map(|item| &item.jobs);
-            if began.elapsed() > PLANNED_WORK
-                || jobs.any(|job| job.outcome == Outcome::Stops && !job.pending)
-            {
-                let (why, fix) = verdict.text.split_once("; fix: ").unwrap_or((&verdict.text, ""));
+            let jobs = impact.items.iter().flat_map(|item| &item.jobs);
+            let mut stopping = Vec::from_iter(jobs.filter(|job| job.outcome == Outcome::Stops));
+            stopping.sort_by_key(|job| job.pending);
+            let Some((first, verdict)) = stopping.first().zip(impact.verdict(|_| true)) else {
+                return Ok(());
+            };
+            if began.elapsed() > PLANNED_WORK || !first.pending {
                 let message = format!("{name} is drained, but it is not safe to turn it off");
+                let causes = stopping.iter().map(|job| {
+                    let reason = job.reason.as_deref().unwrap_or_default();
+                    format!("{} would stop: {reason}", reference(&job.namespace, &job.name))
+                });
                 let complaint =
-                    Complaint::new("not_safe", message).because(format!("the cluster {why}"));
-                return Err(complaint.hint(fix).into());
+                    Complaint { why: few(causes.collect()), ..Complaint::new("not_safe", message) };
+                return Err(complaint.hint(first.fix.clone().unwrap_or_default()).into());
             }
             self.show(format!("the cluster {}", verdict.text), out);
             tokio::time::sleep(LOOK_EVERY).await;

@@ -17,12 +17,11 @@ use starling_core::view::{Listing, NodeView};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-use super::{socket_of, with_firewall};
+use super::ports::{Audience, NAME, socket_of, with_firewall};
 use crate::cli::errors::Failed;
 use crate::client::Client;
 use crate::client::door::Door;
 
-const NAME: &str = "ports";
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 const REPEAT_EVERY: Duration = Duration::from_millis(500);
 
@@ -157,12 +156,12 @@ pub(super) async fn findings(door: &Door) -> Result<Vec<Finding>, Failed> {
         closed
     };
     let mut all = join_all(nodes.iter().filter(|node| !node.me).map(of_peer)).await.concat();
-    let own = PORTS
-        .iter()
-        .flat_map(|port| port.sockets(me).into_iter().map(|socket| (port.protocol, socket)));
-    let blocked = with_firewall(
+    let own = PORTS.iter().flat_map(|port| {
+        port.sockets(me).into_iter().map(|socket| (Audience::Members, port.protocol, socket))
+    });
+    let (blocked, _) = with_firewall(
         Vec::new(),
-        &Vec::from_iter(own.filter(|(_, socket)| !socket.ip().is_loopback())),
+        &Vec::from_iter(own.filter(|(.., socket)| !socket.ip().is_loopback())),
     );
     all.extend(blocked.into_iter().map(|finding| Finding { state: State::Fail, ..finding }));
     Ok(all)

@@ -1,6 +1,7 @@
 //! Finds the tie-breaker's place in a repository that is written as for restic.
 
 use mirror::tiebreaker::{Address, S3Address, Secret, SftpAddress};
+use runtime::http::Proxies;
 use starling_api::types::Complaint;
 use starling_api::volumes::backups::{Backend, Repository};
 use url::{Position, Url};
@@ -26,7 +27,7 @@ fn has_password(destination: &str) -> bool {
     login.is_some_and(|(user, _)| user.contains(':'))
 }
 
-pub(super) fn of(repository: &Repository) -> Result<Address, Complaint> {
+pub(super) fn of(repository: &Repository, proxies: Proxies) -> Result<Address, Complaint> {
     match repository.backend()? {
         Backend::Path => Err(invalid("a path is on a member, and would be lost with it")),
         Backend::Sftp { destination, .. } if has_password(&destination) => {
@@ -38,11 +39,14 @@ pub(super) fn of(repository: &Repository) -> Result<Address, Complaint> {
             key: repository.ssh_key.clone().map(Secret),
             known_hosts: repository.ssh_known_hosts.clone(),
         })),
-        Backend::S3 => bucket(repository).map(Address::S3),
+        Backend::S3 => bucket(repository, proxies).map(Address::S3),
     }
 }
 
-fn bucket(Repository { location, env, .. }: &Repository) -> Result<S3Address, Complaint> {
+fn bucket(
+    Repository { location, env, .. }: &Repository,
+    proxies: Proxies,
+) -> Result<S3Address, Complaint> {
     let text = location.strip_prefix("s3:").unwrap_or_default();
     let url = match text.starts_with("http://") || text.starts_with("https://") {
         true => Url::parse(text),
@@ -72,6 +76,7 @@ fn bucket(Repository { location, env, .. }: &Repository) -> Result<S3Address, Co
         key_id: variable("AWS_ACCESS_KEY_ID").unwrap_or_default(),
         key: Secret(variable("AWS_SECRET_ACCESS_KEY").unwrap_or_default()),
         token: variable("AWS_SESSION_TOKEN").map(Secret),
+        proxies,
     })
 }
 
@@ -83,10 +88,17 @@ mod tests {
         let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
         let env = keys.map(|name| (name.to_owned(), "x".to_owned())).into();
         let (location, password) = (location.to_owned(), "x".to_owned());
-        Some(match of(&Repository { location, password, env, ..Repository::default() }).ok()? {
-            Address::Sftp(own) => format!("{} {}", own.destination, own.directory),
-            Address::S3(own) => [own.endpoint, own.region, own.bucket, own.directory].join(" "),
-        })
+        Some(
+            match of(
+                &Repository { location, password, env, ..Repository::default() },
+                Proxies::default(),
+            )
+            .ok()?
+            {
+                Address::Sftp(own) => format!("{} {}", own.destination, own.directory),
+                Address::S3(own) => [own.endpoint, own.region, own.bucket, own.directory].join(" "),
+            },
+        )
     }
 
     #[test]
@@ -114,5 +126,26 @@ mod tests {
         ] {
             assert_eq!(place(location), None, "{location}");
         }
+    }
+
+    #[test]
+    fn no_text_becomes_an_option_of_ssh_or_a_place_outside_its_directory() {
+        use rand::seq::IndexedRandom as _;
+        use rand::{RngExt as _, SeedableRng as _};
+
+        let parts = [
+            "sftp:", "s3:", "//", "http://", "-o", "me", "@", "nas", ":", "/", "..", "%2f", "%ff",
+            "[::1]", " ", "?", "#", "\n", "é", "22",
+        ];
+        let (mut random, mut accepted) = (rand::rngs::StdRng::seed_from_u64(1), 0);
+        for _ in 0..20_000 {
+            let (first, count) = (parts[random.random_range(0..2)], random.random_range(0..8));
+            let rest = (0..count).filter_map(|_| parts.choose(&mut random).copied());
+            let location = String::from_iter([first].into_iter().chain(rest));
+            let Some(place) = place(&location) else { continue };
+            assert!(!place.starts_with('-') && place.ends_with(DIRECTORY), "{location:?}");
+            accepted += 1;
+        }
+        assert!(accepted > 100, "{accepted}");
     }
 }

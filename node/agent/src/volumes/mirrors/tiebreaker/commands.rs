@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use super::{Stored, Tiebreaker, problems, sealed};
 use crate::access::Principal;
 use crate::error::{Gone, ServiceError};
+use crate::objects::defaults;
 use crate::objects::write::Write;
 use crate::peer::lasting;
 use crate::store::{Commit, host};
@@ -107,7 +108,8 @@ impl VolumeManager {
             (kept.is_none(), kept.map_or_else(rand::random, |old| old.settings.secret.0));
         let stored = Stored { repository, secret };
         let value = serde_json::to_vec(&stored).map_err(refused)?;
-        let new = stored.open().map_err(ServiceError::invalid)?;
+        let proxies = defaults::proxies(&defaults::read(&self.agent).await?);
+        let new = stored.open(proxies).map_err(ServiceError::invalid)?;
         let mut notices = match self.check_store(&new.settings).await {
             Ok(notices) => notices,
             Err(error) => {

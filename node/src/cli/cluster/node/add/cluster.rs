@@ -1,12 +1,15 @@
 //! The cluster that `node add` joins hosts to, and its creation.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use gossip_core::grant::Role;
 use gossip_core::id::ClusterId;
 use starling_api::remote::SshAddress;
+use starling_api::types::settings::Settings;
 use starling_api::types::{Complaint, InvitationReply, InvitationRequest, Status};
 use starling_core::problems::Code;
 use starling_core::view::{Listing, NodeView};
@@ -63,6 +66,11 @@ fn given_name(flags: &[String]) -> Option<&str> {
     flags[at].strip_prefix("--name=").or(flags.get(at + 1).map(String::as_str))
 }
 
+/// Adds those that this host needs.
+fn flags_for(host: &Host, flags: &[String]) -> Vec<String> {
+    flags.iter().cloned().chain(host.plan.advertise.map(|ip| format!("--advertise={ip}"))).collect()
+}
+
 fn without_new(flags: &[String]) -> Vec<String> {
     flags.iter().filter(|flag| *flag != "--new").cloned().collect()
 }
@@ -82,6 +90,14 @@ impl Cluster {
 
     pub(super) fn version(&self) -> &str {
         &self.status.version
+    }
+
+    /// By protocol.
+    pub(super) async fn listeners(
+        &mut self,
+    ) -> Result<BTreeMap<String, Option<SocketAddr>>, Failed> {
+        let settings: Settings = self.client.get("/v1/settings").await?.parse()?;
+        Ok(settings.nodes.unwrap_or_default().listeners)
     }
 
     pub(super) async fn has_this_host(&self) -> bool {
@@ -125,6 +141,7 @@ impl Cluster {
         host: &mut Host,
         flags: &[String],
     ) -> Result<Result<(), Complaint>, Failed> {
+        let flags = &flags_for(host, flags);
         let is_ready = |host: &Host, nodes: &[NodeView]| {
             let id = host.status.as_ref().map(|status| status.node);
             nodes.iter().any(|node| Some(node.id) == id && node.state == "ready")
@@ -254,7 +271,7 @@ impl Founding {
             fs::create_dir_all(contexts::directory()?)
                 .and_then(|()| fs::write(&self.marker, first.address().to_string()))
                 .map_err(contexts::not_saved)?;
-            first.status = Some(first.starling("up", flags, "").await?);
+            first.status = Some(first.starling("up", &flags_for(first, flags), "").await?);
             Ok(())
         };
         Some(start.await)
@@ -270,6 +287,15 @@ impl Founding {
             .await?;
         let context = match remote::login(&token::read(invitation.token)?.0).await {
             Ok(login) => Context::Operator(login),
+            Err(error) if error.code == "unreachable" && first.shell.needs_password() => {
+                let message = format!("the operator port of {} does not answer", first.address());
+                return Err(Complaint { why: error.why, ..Complaint::new("port_closed", message) }
+                    .because("the context cannot use SSH instead, because sudo needs a password")
+                    .hint(
+                        "open UDP port 7828 from this machine to the hosts, and repeat the command",
+                    )
+                    .into());
+            }
             Err(error) if error.code == "unreachable" => {
                 first.note(
                     "its operator port (UDP 7828) does not answer, so the context will use SSH",

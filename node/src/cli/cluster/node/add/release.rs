@@ -1,14 +1,16 @@
 //! What `node add` installs: this program, or the files of a signed release.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 
 use clap::Args;
 use gossip_core::container::local_architecture;
 use starling_api::remote::{BuildId, FileKind, Manifest};
 use starling_api::types::Complaint;
+use tempfile::TempDir;
 
 use crate::cli::output::Output;
-use crate::cli::release::{Package, Source, read_key};
+use crate::cli::release::{Error, Package, Source, read_key};
 use crate::cli::version::{COMMIT, VERSION};
 
 #[derive(Args, Clone, Debug)]
@@ -28,6 +30,8 @@ pub(super) struct Release {
     /// The key that signed it.
     pub(super) key: Option<String>,
     verified: BTreeMap<String, Package>,
+    /// The directories of the programs that were taken out of archives.
+    unpacked: Vec<TempDir>,
 }
 
 fn bad_release(why: impl ToString) -> Complaint {
@@ -63,7 +67,31 @@ impl Release {
             }
             out.warn(&format!("warning: {message}"));
         }
-        Ok(Self { build, signed, key, verified: BTreeMap::new() })
+        Ok(Self { build, signed, key, verified: BTreeMap::new(), unpacked: Vec::new() })
+    }
+
+    /// The bare executable, for a host that can unpack nothing.
+    pub(super) fn program(&mut self, architecture: &str) -> Result<Package, Complaint> {
+        let archive = self.package(architecture, FileKind::Archive)?;
+        if self.signed.is_none() {
+            return Ok(archive);
+        }
+        let directory = TempDir::with_prefix("starling-release-").map_err(bad_release)?;
+        let unpack = || -> Result<Package, Error> {
+            let mut files =
+                tar::Archive::new(flate2::read::GzDecoder::new(File::open(&archive.path)?));
+            for entry in files.entries()? {
+                let (mut entry, path) = (entry?, directory.path().join("starling"));
+                if entry.path()?.ends_with("bin/starling") {
+                    std::io::copy(&mut entry, &mut File::create(&path)?)?;
+                    return Package::of("starling", path);
+                }
+            }
+            Err("it has no bin/starling".into())
+        };
+        let program = unpack().map_err(|error| bad_release(format!("{}: {error}", archive.name)));
+        self.unpacked.push(directory);
+        program
     }
 
     /// Downloads and verifies the file for a host, once.
