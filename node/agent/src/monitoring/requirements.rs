@@ -135,12 +135,17 @@ pub(crate) async fn run(agent: Agent, backups: Backups) -> Result<(), Gone> {
     let (mut restic, mut reported) = (Restic::default(), None);
     let backup = ObjectName::new(Kind::Backup, "", "").id();
     let mut changes = agent.store.watch(crate::store::Interest::Object(backup));
+    let mut listeners = agent.shared_listeners.subscribe();
     loop {
         let lacks = find(&agent, &backups, &mut restic).await?;
         if reported.as_ref() != Some(&lacks) {
             agent.store.report(Input::Lacks(lacks.clone().into())).await;
             reported = Some(lacks);
         }
-        tokio::time::timeout(CHECK_EVERY, changes.next()).await.ok().transpose()?;
+        tokio::select! {
+            changed = changes.next() => drop(changed?),
+            _ = listeners.changed() => {}
+            () = tokio::time::sleep(CHECK_EVERY) => {}
+        }
     }
 }

@@ -119,7 +119,7 @@ impl Expiries {
             };
             all.extend(validity.expiry(wall_now()).map(|expiry| {
                 let hint = match is_managed {
-                    true => "it was not renewed; see the problem certificate_missing".to_owned(),
+                    true => "it was not renewed; `starling network retry` shows why".to_owned(),
                     false => format!("store a new one in the {}", value.body.object),
                 };
                 let cause = format!("the certificate of {host} {expiry}");

@@ -211,7 +211,7 @@ impl NetworkManager {
             warnings: seen
                 .faults
                 .iter()
-                .chain(&seen.acme_failures)
+                .chain(&seen.missing_certificates)
                 .filter_map(|fault| fault.warning().map(str::to_owned))
                 .collect(),
         })

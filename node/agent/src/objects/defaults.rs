@@ -14,7 +14,7 @@ use crate::host::authority::{Subject, public_part};
 use crate::store::Commit;
 
 /// A proxy for the internet usually cannot reach these, and must not see their secrets.
-const LOCAL: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7,.local,.lan,.internal,.home.arpa";
+const LOCAL: &str = "localhost,127.0.0.0/8,::1,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7,.local,.lan,.internal,.home.arpa";
 
 pub(crate) fn object() -> ObjectName {
     ObjectName::new(Kind::NodeDefaults, "", "")

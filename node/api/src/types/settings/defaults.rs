@@ -13,7 +13,7 @@ const LISTENERS: [&str; 5] = ["http", "kube", "marathon", "mesos", "zk"];
 const STORED_BYTES_MAX: usize = 256 << 10;
 const HIDDEN: &str = "hidden";
 
-/// The stored value. It has no `Debug`, because the proxy's URL may have a password.
+/// The stored value.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeDefaults {
@@ -43,6 +43,13 @@ pub struct DefaultsChange {
     pub proxy: Option<String>,
     /// As `NO_PROXY`. Without it, private addresses and local names are reached directly.
     pub no_proxy: Option<String>,
+}
+
+/// The proxy's URL may have a password.
+impl std::fmt::Debug for NodeDefaults {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeDefaults").finish_non_exhaustive()
+    }
 }
 
 impl std::fmt::Debug for DefaultsChange {

@@ -32,7 +32,11 @@ const MANAGERS: [(&str, &str, &str); 5] = [
 pub(super) fn find_script() -> String {
     let names = PROGRAMS.iter().map(|own| own.0).chain(MANAGERS.iter().map(|own| own.0));
     let names = Vec::from_iter(names.chain(["tar", "gzip"])).join(" ");
-    format!(r#"for name in {names}; do command -v $name >/dev/null && printf '%s ' $name; done"#)
+    // BusyBox's losetup has no long options.
+    let is_usable = "{ [ $name != losetup ] || losetup --version; }";
+    format!(
+        "for name in {names}; do {{ command -v $name && {is_usable}; }} >/dev/null 2>&1 && printf '%s ' $name; done"
+    )
 }
 
 /// The programs that are not in the output of [`find_script`].
