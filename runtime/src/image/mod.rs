@@ -43,6 +43,6 @@ pub use registry::{
     RegistryError, RegistryOptions, SharedWatcher, Speak, pull, pull_manifests, push,
     read_docker_config,
 };
-pub use save::save;
+pub use save::{save, save_as};
 pub use source::{ImageSource, Sibling, SourceDocuments};
 pub use store::{Held, ImageInfo, Images, LayerInfo, LayerReader, Origin, Removed, Staged};

@@ -91,6 +91,24 @@ pub fn save(
     to: &mut dyn Write,
     watcher: Watcher,
 ) -> Result<(), ImageError> {
+    let find = |text: &String| {
+        let info = images.find(text)?;
+        Ok((info.id, text.parse().ok().filter(|name| info.names.contains(name))))
+    };
+    save_as(images, wanted.iter().map(find).collect::<Result<_, ImageError>>()?, to, watcher)
+}
+
+/// As [`save`], with names that the images need not have in this store.
+///
+/// # Errors
+///
+/// As for [`save`].
+pub fn save_as(
+    images: &Images,
+    wanted: Vec<(Digest, Option<Reference>)>,
+    to: &mut dyn Write,
+    watcher: Watcher,
+) -> Result<(), ImageError> {
     let chosen = choose(images, wanted)?;
     let mut blobs = BTreeMap::new();
     let (mut entries, mut rows) = (Vec::new(), Vec::new());
@@ -123,11 +141,13 @@ pub fn save(
 }
 
 /// Each image once, in an order that does not depend on how they were asked for.
-fn choose(images: &Images, wanted: &[String]) -> Result<BTreeMap<Digest, Chosen>, ImageError> {
+fn choose(
+    images: &Images,
+    wanted: Vec<(Digest, Option<Reference>)>,
+) -> Result<BTreeMap<Digest, Chosen>, ImageError> {
     let mut chosen: BTreeMap<Digest, Chosen> = BTreeMap::new();
-    for text in wanted {
-        let info = images.find(text)?;
-        let name = text.parse().ok().filter(|name| info.names.contains(name));
+    for (id, name) in wanted {
+        let info = images.find(&id.to_string())?;
         let image = match chosen.entry(info.id) {
             std::collections::btree_map::Entry::Occupied(known) => known.into_mut(),
             std::collections::btree_map::Entry::Vacant(place) => {

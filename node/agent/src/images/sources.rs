@@ -66,22 +66,6 @@ fn told(loaded: Loaded) -> ImageInfo {
     ImageInfo { names, ..info }
 }
 
-/// Writes images as one archive, each under the name that it was asked for by, where that
-/// means the same on this node. Blocks.
-pub(crate) fn save(
-    images: &Images,
-    wanted: &[(Digest, String)],
-    to: &mut dyn Write,
-    watcher: Watcher,
-) -> Result<(), ImageError> {
-    let meant = |(id, text): &(Digest, String)| match images.find(text) {
-        Ok(info) if info.id == *id => text.clone(),
-        _ => id.to_string(),
-    };
-    let wanted: Vec<_> = wanted.iter().map(meant).collect();
-    image::save(images, &wanted, to, watcher)
-}
-
 /// Writes a directory that holds an OCI layout, or what `docker save` packs, as an archive.
 /// Blocks.
 pub fn pack_directory(path: &Path, to: &mut dyn Write) -> io::Result<()> {

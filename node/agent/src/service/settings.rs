@@ -37,8 +37,7 @@ impl Service {
                 (Commit::default(), agent.store.look(stored).await?);
             let new = change.over(old).map_err(ServiceError::invalid)?;
             if let Some(nodes) = change.nodes.clone() {
-                let opened =
-                    Vec::from_iter(nodes.listeners.values().flatten().map(|own| own.port()));
+                let opened = Vec::from_iter(nodes.opened().map(|(_, own)| own.port()));
                 defaults::stage(agent, nodes, &mut commit).await?;
                 agent.store.read(move |reader| check_listeners(reader, &opened)).await??;
             }

@@ -158,14 +158,14 @@ impl ImageManager {
         for name in names {
             let view = one(self, &name).await?.view;
             held.push(here(self, view.id, &name).await?);
-            wanted.push((view.id, name));
+            wanted.push((view.id, name.parse().ok().filter(|name| view.names.contains(name))));
         }
         let (pieces, waiting) = mpsc::channel(PIECES);
         let images = self.agent.runtime.images().clone();
         self.agent.tasks.spawn_blocking(move || {
             let (_turn, _held) = (turn, held);
             let mut out = io::BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces.clone()));
-            let saved = sources::save(&images, &wanted, &mut out, &|_| true);
+            let saved = runtime::image::save_as(&images, wanted, &mut out, &|_| true);
             let flushed = out.flush();
             if let Err(error) = saved {
                 tracing::info!(

@@ -31,8 +31,8 @@ pub struct NodeDefaults {
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "NodeDefaults")]
 pub struct DefaultsChange {
-    /// By protocol: `http`, `kube`, `marathon`, `mesos` or `zk`. Null closes one.
-    pub listeners: BTreeMap<String, Option<SocketAddr>>,
+    /// `IP:PORT` by protocol: `http`, `kube`, `marathon`, `mesos` or `zk`.
+    pub listeners: BTreeMap<String, String>,
     /// PEM certificates that are trusted for registries.
     pub registry_ca: Option<String>,
     /// By registry, the mirrors that are asked first.
@@ -102,7 +102,11 @@ impl NodeDefaults {
     /// What a reply has.
     pub fn shown(self) -> Option<DefaultsChange> {
         (self != Self::default()).then(|| DefaultsChange {
-            listeners: self.listeners.into_iter().map(|(name, own)| (name, Some(own))).collect(),
+            listeners: self
+                .listeners
+                .into_iter()
+                .map(|(name, own)| (name, own.to_string()))
+                .collect(),
             registry_ca: Some(self.registry_ca),
             registry_mirrors: self.registry_mirrors,
             plain_registries: Some(self.plain_registries.into_iter().collect()),
@@ -133,6 +137,11 @@ impl NodeDefaults {
 }
 
 impl DefaultsChange {
+    /// The listeners that it opens, by protocol.
+    pub fn opened(&self) -> impl Iterator<Item = (&String, SocketAddr)> {
+        self.listeners.iter().filter_map(|(name, address)| Some((name, address.parse().ok()?)))
+    }
+
     /// The caller checks the certificates.
     pub fn over(self, mut new: NodeDefaults) -> Result<NodeDefaults, Complaint> {
         for (name, address) in self.listeners {
@@ -141,7 +150,11 @@ impl DefaultsChange {
                 return Err(invalid(format!("there is no listener {name:?}"), &hint));
             }
             new.listeners.remove(&name);
-            new.listeners.extend(address.map(|address| (name, address)));
+            if !address.is_empty() {
+                let unreadable =
+                    |_| invalid(format!("{address:?} is not IP:PORT"), "use 0.0.0.0:PORT");
+                new.listeners.insert(name, address.parse().map_err(unreadable)?);
+            }
         }
         new.check_listeners()?;
         for (registry, mirrors) in self.registry_mirrors {
@@ -184,7 +197,7 @@ mod tests {
     use super::*;
 
     fn after(old: &NodeDefaults, change: Value) -> Option<NodeDefaults> {
-        serde_json::from_value::<DefaultsChange>(change).ok()?.over(old.clone()).ok()
+        crate::decode::strict::<DefaultsChange>(change).ok()?.over(old.clone()).ok()
     }
 
     #[test]
@@ -200,7 +213,8 @@ mod tests {
         let reply = json!(both.clone().shown());
         assert!(!reply.to_string().contains("secret"));
         assert!(after(&both, reply) == Some(both));
-        let removal = json!({"listeners": {"http": null}, "registry_mirrors": {"docker.io": []}, "proxy": ""});
+        let removal =
+            json!({"listeners": {"http": ""}, "registry_mirrors": {"docker.io": []}, "proxy": ""});
         assert!(after(&first, removal).is_some_and(|own| own.shown().is_none()));
     }
 

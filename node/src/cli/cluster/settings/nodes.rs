@@ -107,7 +107,9 @@ impl NodeArgs {
         let change = DefaultsChange {
             listeners: listeners
                 .into_iter()
-                .filter_map(|(name, own)| Some((name.to_owned(), own?.0)))
+                .filter_map(|(name, own)| {
+                    Some((name.to_owned(), own?.0.map(|own| own.to_string()).unwrap_or_default()))
+                })
                 .collect(),
             registry_ca: (!self.registry_ca.is_empty())
                 .then(|| certificates(&self.registry_ca))
@@ -125,8 +127,7 @@ impl NodeArgs {
 /// The settings that have a value, by the name of their flag.
 pub(super) fn rows(shown: DefaultsChange) -> impl Iterator<Item = (String, String)> {
     let listeners = shown.listeners.into_iter();
-    let listeners = listeners
-        .filter_map(|(name, address)| Some((format!("{name}-listen"), address?.to_string())));
+    let listeners = listeners.map(|(name, address)| (format!("{name}-listen"), address));
     let mirrors = shown.registry_mirrors.into_iter();
     let mirrors = mirrors
         .map(|(registry, hosts)| ("registry-mirror", format!("{registry}={}", hosts.join(","))));

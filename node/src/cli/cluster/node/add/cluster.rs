@@ -97,7 +97,8 @@ impl Cluster {
         &mut self,
     ) -> Result<BTreeMap<String, Option<SocketAddr>>, Failed> {
         let settings: Settings = self.client.get("/v1/settings").await?.parse()?;
-        Ok(settings.nodes.unwrap_or_default().listeners)
+        let shared = settings.nodes.unwrap_or_default();
+        Ok(shared.opened().map(|(name, address)| (name.clone(), Some(address))).collect())
     }
 
     pub(super) async fn has_this_host(&self) -> bool {
