@@ -7,7 +7,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from .common import Failure, apt_install, expect, image_archive, image_name, scratch_dir, wait_until
+from .common import (
+    Arg,
+    Failure,
+    apt_install,
+    expect,
+    image_archive,
+    image_name,
+    scratch_dir,
+    wait_until,
+)
 from .common.hosts import HOST_PACKAGES, Host, HostKind, host_cluster, wait_for_members
 from .common.namespaces import private_namespaces
 from .common.venv import venv_python
@@ -81,6 +90,15 @@ class Cluster:
         wait_until(
             f"all hosts to have {settings}",
             lambda: all(settings.items() <= host.read("settings").items() for host in self.powered),
+        )
+
+    def configure_nodes(self, *flags: Arg) -> None:
+        """Run `cluster configure`, and wait until every running host has the new settings."""
+        self.powered[0].cli("cluster", "configure", *flags)
+        settings = self.powered[0].read("settings")
+        wait_until(
+            f"all hosts to have {settings}",
+            lambda: all(host.read("settings") == settings for host in self.powered),
         )
 
     def disable_delays(self) -> None:

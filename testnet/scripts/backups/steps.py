@@ -116,7 +116,7 @@ def wait_for_copies(cluster: Cluster, volume: str) -> None:
 
 
 def install() -> None:
-    apt_install("openssl", "restic", "util-linux-extra")
+    apt_install("curl", "openssl", "restic", "util-linux-extra")
     install_rclone()
     install_recent_restic()
     install_sshd()

@@ -13,9 +13,12 @@ import pytest
 
 from ..cluster import ALL_CLIENTS, install_clients, start_cluster
 from ..common import Failure, run, wait_until
+from ..common.hosts import GATEWAY
 from ..compose.steps import Workstation, home_project, service
 from ..data.steps import claim, expect_output, expect_rows, start_database, workload
 from ..kubernetes.kubectl import IMAGE, PORT, manifest
+from ..network.lab import certificate
+from ..network.steps import CURL, save_authority
 from ..volumes.steps import (
     BUSYBOX,
     RUN,
@@ -34,6 +37,7 @@ from .repositories import initialized, s3_repository
 from .steps import SETUP, back_up, backup_ids, configure, install, new_volume, restore_cluster
 
 OWNER = 1234
+HTTPS_PORT = 8443
 SYSTEM_PATH = "/usr/local/share"
 LARGEST_SECRET = Random(0).randbytes(1 << 20)
 THREE_HOSTS = replace(
@@ -172,6 +176,17 @@ def leave_project_down(cluster):
     (project.files / "cache").rmdir()
 
 
+def configure_nodes(cluster):
+    """Return the settings and the cluster's authority. Nothing in this test uses the proxy."""
+    registry_ca, _ = certificate(cluster.scratch, "registry", ["DNS:mirror.test"])
+    cluster.configure_nodes(
+        *(f"--http-listen=0.0.0.0:{HTTPS_PORT}", f"--registry-ca={registry_ca}"),
+        *("--registry-mirror=upstream.test=mirror.test", "--plain-registry=plain.test"),
+        *(f"--proxy=http://ops:sesame@{GATEWAY}:3128", f"--no-proxy={GATEWAY}"),
+    )
+    return cluster.first.read("settings")["nodes"], save_authority(cluster)
+
+
 @pytest.fixture(scope="module")
 def restored(starling):
     with (
@@ -188,6 +203,7 @@ def restored(starling):
             leave_project_down(cluster)
             start_project_that_only_reads(cluster)
             uploads = snapshot(project.files / "uploads")
+            node_settings, authority = configure_nodes(cluster)
             exclusion = f"--exclude={cluster.scratch}/excluded"
             configure(cluster.first, initialized(repository), exclusion)
             backup = back_up(cluster.first)
@@ -209,6 +225,8 @@ def restored(starling):
             report=report,
             uploads=uploads,
             old_kubectl=old_kubectl,
+            node_settings=node_settings,
+            authority=authority,
         )
 
 
@@ -292,6 +310,15 @@ def test_old_kubeconfig_reads_the_largest_secret(restored):
         read = partial(restored.old_kubectl.get, "secret/large", server)
         secret = wait_until(f"the restored state to reach {host.name}", read)
         assert b64decode(secret["data"]["key"]) == LARGEST_SECRET
+
+
+def test_node_settings_apply_to_the_new_nodes(restored):
+    token = restored.host.cli("token", "create", "-q", "--role=viewer").stdout.strip()
+    curl = [*CURL, "--cacert", restored.authority, "--oauth2-bearer", token]
+    for host in restored.cluster.hosts:
+        read = partial(run, *curl, f"https://{host.address}:{HTTPS_PORT}/v1/settings")
+        reply = wait_until(f"the HTTPS listener of {host.name}", read)
+        assert json.loads(reply.stdout)["nodes"] == restored.node_settings
 
 
 def test_kubernetes_objects(restored):

@@ -10,6 +10,7 @@ from typing import Any, Self
 from ..cluster import DOCKER_LISTEN, DOCKER_SOCKET, Cluster, Setup
 from ..common import Agent, Arg, Failure, apt_install, expect, run, wait_until
 from ..common.command import Result
+from ..common.docker import DOCKER_PACKAGES
 from ..common.hosts import Host
 from ..docker.client import install_tools
 from ..docker.registry import REGISTRY_PACKAGES
@@ -235,6 +236,7 @@ def _operator(cluster: Cluster) -> Agent:
 
 def _install() -> None:
     apt_install("busybox-static", "buildah", "curl", "runc", "socat", *REGISTRY_PACKAGES)
+    apt_install(*DOCKER_PACKAGES)
     install_tools()
     archives()
     shop_images()

@@ -1,15 +1,17 @@
-"""`starling build` and Compose's `build` with Buildah. No registry is reachable."""
+"""`starling build` and Compose's `build` with Buildah and Docker. No registry is reachable."""
 
-from dataclasses import replace
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from ..cluster import Cluster
-from ..common import Arg, apt_install, expect
-from ..common.docker import DOCKER_PACKAGES, Docker
+from ..common import Arg, expect
+from ..common.docker import Docker
 from ..common.images import busybox_layer
 from .steps import (
-    SETUP,
+    Json,
     Project,
     error_of,
     new_project,
@@ -28,6 +30,12 @@ FROM busybox:latest
 COPY --from=first /word /copied
 USER app
 CMD ["sh", "-c", "echo $(id -un) $(cat /copied)"]
+"""
+# Docker's classic builder refuses --mount, and only Buildah creates .containerenv.
+NAMES_ITS_BUILDER = """FROM busybox
+RUN --mount=type=tmpfs,target=/tmp \\
+    if [ -e /run/.containerenv ]; then echo buildah; else echo docker; fi >/builder
+CMD ["cat", "/builder"]
 """
 
 
@@ -113,20 +121,44 @@ def test_compose_builds(cluster: Cluster) -> None:
     expect("the file with another argument", output_of(cluster, "built", "cat", "/file"), "2b")
 
 
-def install_with_docker():
-    SETUP.install()
-    apt_install(*DOCKER_PACKAGES)
-
-
-@pytest.mark.on_request("docker")
-@pytest.mark.parametrize(
-    "cluster_setup", [replace(SETUP, install=install_with_docker)], ids=["dockerd"]
-)
-def test_docker_as_builder(cluster: Cluster) -> None:
-    project = remote_project(cluster, "with-docker")
-    (project.files.parent / "bin").mkdir()
+@contextmanager
+def with_dockerd(cluster: Cluster, project: Project) -> Iterator[dict[str, str]]:
+    """Yield an environment that has Debian's Docker and its daemon, besides Buildah."""
+    (project.files.parent / "bin").mkdir(exist_ok=True)
+    (project.files.parent / "bin/docker").unlink(missing_ok=True)
     (project.files.parent / "bin/docker").symlink_to("/usr/bin/docker")
     # In this network namespace, Docker's firewall rules would partition the hosts.
     with Docker(cluster.scratch / "docker", prefix=["unshare", "--net"]) as docker:
-        env = {"PATH": str(project.files.parent / "bin"), "DOCKER_HOST": docker.env["DOCKER_HOST"]}
-        check_dockerfile(cluster, project, env)
+        path = f"{project.files.parent / 'bin'}:{os.environ['PATH']}"
+        yield {"PATH": path, "DOCKER_HOST": docker.env["DOCKER_HOST"]}
+
+
+def test_choice_of_builder(cluster: Cluster) -> None:
+    project = remote_project(cluster, "chosen")
+    project.write({"Dockerfile": NAMES_ITS_BUILDER})
+    build = ["--json", "build", "-t", "chosen", "."]
+
+    def builder(env: dict[str, str], *flags: str) -> str:
+        project.cli(*build, *flags, env=env)
+        return output_of(cluster, "chosen")
+
+    def error(env: dict[str, str], *flags: str) -> Json:
+        return error_of(project.cli(*build, *flags, check=False, env=env))
+
+    with with_dockerd(cluster, project) as env:
+        expect("the chosen builder", builder(env, "--builder=buildah"), "buildah")
+        # The first build has left the base on n1 without its name.
+        expect("the default", builder(env), "docker")
+        failure = error(env, "--builder=buildah", "--target=missing")
+        assert failure["code"] == "build_failed" and "--builder" in failure["hint"]
+
+    env["DOCKER_HOST"] = f"unix://{cluster.docker().socket}"
+    expect("Starling as Docker", error(env, "--builder=docker")["code"], "no_builder")
+    expect("the default with Starling's socket", builder(env), "buildah")
+
+
+@pytest.mark.on_request("docker")
+def test_docker_as_builder(cluster: Cluster) -> None:
+    project = remote_project(cluster, "with-docker")
+    with with_dockerd(cluster, project) as env:
+        check_dockerfile(cluster, project, {**env, "STARLING_BUILDER": "docker"})

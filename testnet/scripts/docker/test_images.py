@@ -15,7 +15,7 @@ from ..common.recipes import BUSYBOX_CONFIG
 from ..volumes.steps import eventually
 from .client import Client, install_tools
 from .install import crun_files, install_buildx
-from .registry import running_registry
+from .registry import Registry, running_registry
 from .steps import BUSYBOX, clients, mounted
 
 REGISTRY = f"{GATEWAY}:5000"
@@ -53,8 +53,7 @@ def test_load_and_save(cluster: Cluster) -> None:
 
 def test_pull_and_push(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
-    for host in cluster.hosts:
-        host.path(host.data / "registries.json").write_text(json.dumps({"plain": [REGISTRY]}))
+    cluster.configure_nodes("--plain-registry", REGISTRY)
     with running_registry(cluster.scratch, REGISTRY) as registry:
         ids = {}
         for name in ("pulled", "implicit"):
@@ -68,6 +67,44 @@ def test_pull_and_push(cluster: Cluster) -> None:
         first.cli("push", f"{REGISTRY}/pushed:1")
         expect("pushed image", registry.image_id("pushed", "1"), ids["pulled"])
     expect("without the registry", third.output("run", "--rm", f"{REGISTRY}/pulled"), "pulled")
+    cluster.configure_nodes("--plain-registry=none")
+
+
+def test_mirror_and_authority_of_the_cluster(cluster: Cluster) -> None:
+    """The name upstream.test does not resolve, so only a mirror can serve its images."""
+    _, second, third = clients(cluster)
+    n3 = cluster.hosts[2]
+
+    def publish(registry: Registry, repository: str) -> str:
+        config = {**BUSYBOX_CONFIG, "Cmd": ["echo", registry.address, repository]}
+        return registry.publish(write_archive("mirrored", [busybox_layer()], config), repository)
+
+    def pulled(client: Client, name: str) -> str:
+        client.cli("pull", name)
+        return str(client.inspect("image", name)["Id"])
+
+    with (
+        running_registry(cluster.scratch, f"{GATEWAY}:5443", tls=True) as mirror,
+        running_registry(cluster.scratch, REGISTRY) as own,
+    ):
+        assert mirror.authority
+        image = publish(mirror, "shared")
+        expect("an untrusted pull", second.exit_code("pull", f"{mirror.address}/shared"), 1)
+        flag = f"--registry-mirror=upstream.test={mirror.address}"
+        cluster.configure_nodes(flag, "--registry-ca", mirror.authority)
+        expect("the mirror's image", pulled(second, "upstream.test/shared"), image)
+
+        publish(mirror, "overridden")
+        image = publish(own, "overridden")
+        settings = n3.path(n3.data / "registries.json")
+        settings.write_text(
+            json.dumps({"mirrors": {"upstream.test": [REGISTRY]}, "plain": [REGISTRY]})
+        )
+        expect(
+            "the image of the node's own mirror", pulled(third, "upstream.test/overridden"), image
+        )
+        settings.unlink()
+    cluster.configure_nodes("--registry-mirror=upstream.test=none", "--registry-ca=none")
 
 
 def test_classic_build(cluster: Cluster) -> None:

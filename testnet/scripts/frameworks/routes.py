@@ -121,6 +121,8 @@ ROUTES = {
     "GET /v1/frameworks": Route(VIEWERS),
     "DELETE /v1/frameworks/{id}": Route(ADMINS),
     "GET /v1/certificate": Route(VIEWERS),
+    "GET /v1/authority": Route(VIEWERS),
+    "POST /v1/certificates/retry": Route(DEPLOYERS, {}),
     "GET /v1/kubernetes/{resource}": Route(VIEWERS),
     "DELETE /v1/kubernetes/{resource}/{namespace}/{name}": Route(DEPLOYERS),
     "GET /v1/weights": Route(VIEWERS),

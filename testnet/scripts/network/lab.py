@@ -1,6 +1,7 @@
 """What surrounds the cluster: a resolver, a certificate authority, NAT and packet filters."""
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -113,11 +114,18 @@ def resolver(scratch: Path, records: Mapping[str, str]) -> Iterator[None]:
     """Serve these names with dnsmasq. All other names do not exist."""
     options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
     options += ["--bind-interfaces", f"--listen-address={GATEWAY}"]
+    (scratch / "names").mkdir(exist_ok=True)
+    options += [f"--hostsdir={scratch / 'names'}"]
     options += [f"--host-record={name},{address}" for name, address in records.items()]
     with background("dnsmasq", *options, log=scratch / "dnsmasq.log"):
         query = ["dig", "+short", "+time=1", "+tries=1", f"@{GATEWAY}", next(iter(records))]
         wait_until("dnsmasq", lambda: run(*query).stdout)
         yield
+
+
+def add_name(scratch: Path, name: str, address: str) -> None:
+    """Add a name to the running resolver."""
+    (scratch / "names" / name).write_text(f"{address} {name}\n")
 
 
 def certificate(directory: Path, name: str, subjects: Sequence[str]) -> tuple[Path, Path]:
@@ -130,6 +138,23 @@ def certificate(directory: Path, name: str, subjects: Sequence[str]) -> tuple[Pa
         *("-addext", "basicConstraints=critical,CA:FALSE"),
     )
     return chain, key
+
+
+def failed_validations(scratch: Path) -> int:
+    """Count those of the running ACME server."""
+    return len(re.findall(r"authz \S+ set INVALID", (scratch / "pebble.log").read_text()))
+
+
+@contextmanager
+def port_80_unforwarded() -> Iterator[None]:
+    """Keep the ACME server from port 80 of the hosts, which still reach each other's."""
+    rule = "tcp dport 80 reject with tcp reset"
+    chain = f"chain output {{ type filter hook output priority 0; {rule}; }}"
+    run("nft", "-f", "-", stdin=f"table ip unforwarded {{\n{chain}\n}}\n")
+    try:
+        yield
+    finally:
+        run("nft", "delete table ip unforwarded")
 
 
 @contextmanager

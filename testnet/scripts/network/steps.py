@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from ..cluster import Cluster
@@ -34,6 +35,7 @@ ANNOTATED_HOSTS = {
 }
 RECORDS = {**ACME_HOSTS, WEB_HOST: "192.0.2.1", "site.test": "192.0.2.2"}
 RECORDS |= dict.fromkeys(ANNOTATED_HOSTS, "192.0.2.1")
+RECORDS |= dict.fromkeys(["retried.test", "limited.test"], "192.0.2.1")
 TUNNEL_PORT = 7829
 # So many requests miss one of three replicas once in 10^10 runs.
 SAMPLES = 60
@@ -252,6 +254,13 @@ def fetch(host: Host, url: str, *flags: Arg) -> str:
 
 def status(host: Host, url: str, *flags: Arg) -> str:
     return fetch(host, url, "--no-fail", "-o", "/dev/null", "-w", "%{http_code}", *flags)
+
+
+def save_authority(cluster: Cluster) -> Path:
+    """Return a file with the output of `cluster ca`."""
+    file = cluster.scratch / "cluster-ca.pem"
+    file.write_text(cluster.first.cli("cluster", "ca").stdout)
+    return file
 
 
 @contextmanager

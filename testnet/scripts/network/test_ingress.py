@@ -7,13 +7,16 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from ..access.front_ends import ingress
 from ..cluster import Cluster
 from ..common import Agent, expect, run, wait_until
 from ..common.hosts import GATEWAY, Host
 from ..kubernetes.kubectl import as_list, manifest
+from ..operations.steps import wait_for_no_problem, wait_for_problem
 from ..volumes.steps import RUN, TIMEOUT, eventually, expect_error
-from .lab import background, certificate, pebble
+from .lab import add_name, background, certificate, failed_validations, pebble, port_80_unforwarded
 from .steps import (
     ACME_HOSTS,
     ANNOTATED_HOSTS,
@@ -31,6 +34,7 @@ from .steps import (
     port_forward,
     ready_tasks,
     sampling,
+    save_authority,
     service_view,
     start_service,
     status,
@@ -198,6 +202,27 @@ def test_certificate_from_secret(cluster: Cluster) -> None:
     expect_echo("--nocert", "wss://site.test/socket")
 
 
+def test_certificate_from_the_clusters_authority(cluster: Cluster) -> None:
+    flags = ["--route", "lan.test:80,tls=cluster", "--route", "*.apps.test:80,tls=cluster"]
+    start_service(cluster, "lan", *on(cluster.first), *CHECKED, *flags)
+    authority, chain = save_authority(cluster), cluster.scratch / "served.pem"
+    assert "PRIVATE KEY" not in authority.read_text()
+    ready_tasks(cluster, "lan")
+    for host in cluster.hosts:
+        for name in ("lan.test", "shop.apps.test"):
+            # The clients run on the host, because nothing outside reaches n3.
+            curl = [*host.prefix, *CURL, "--connect-to", "::127.0.0.1:", "--cacert", authority]
+            request = partial(run, *curl, f"https://{name}")
+            reply = wait_until(f"the certificate of {name} on {host.name}", request, TIMEOUT)
+            expect("job", json.loads(reply.stdout)["job"], "lan")
+            connect = ["-connect", "127.0.0.1:443", "-servername", name, "-showcerts"]
+            chain.write_text(run(*host.prefix, "openssl", "s_client", *connect).stdout)
+            run(
+                *("openssl", "verify", "-x509_strict", "-purpose", "sslserver"),
+                *("-verify_hostname", name, "-trusted", authority, "-untrusted", chain, chain),
+            )
+
+
 def check_annotated_ingresses(cluster: Cluster, root: Path) -> None:
     """An Ingress for cert-manager gets its certificate by ACME, until its Secret exists."""
 
@@ -246,6 +271,54 @@ def test_certificate_by_acme(cluster: Cluster) -> None:
         start_service(cluster, "later", *on(n3), *CHECKED, "--route", "site.test:80,tls=acme")
         request = partial(fetch, n1, "https://site.test", "--cacert", root)
         expect("job", json.loads(wait_until("a certificate", request, TIMEOUT))["job"], "later")
+
+
+def test_acme_waits_for_a_name_to_be_repaired(cluster: Cluster) -> None:
+    n1, n2, _ = cluster.hosts
+    name = "repaired.test"
+    with pebble(cluster.scratch) as (api, root):
+        n1.cli("network", "configure", "--acme-ca", api)
+        start_service(cluster, "early", *on(n1), *CHECKED, "--route", f"{name}:80,tls=acme")
+        for host in cluster.hosts:
+            cause = wait_for_problem(host, "certificate_missing", name)["cause"]
+            # These are pebble's words.
+            assert "could not resolve URL" in cause
+
+        add_name(cluster.scratch, name, n2.address)
+        # The schedule alone would order it again in ten minutes.
+        wait_until("the certificate", partial(fetch, n1, f"https://{name}", "--cacert", root))
+        expect("failed validations", failed_validations(cluster.scratch), 1)
+        for host in cluster.hosts:
+            wait_for_no_problem(host, name)
+
+
+@pytest.mark.breadth
+def test_acme_retry_keeps_to_the_limit(cluster: Cluster) -> None:
+    """The nodes' own checks pass throughout, so none of them notices the repair."""
+    n1, n2, _ = cluster.hosts
+
+    def fail_validations(name: str, count: int) -> None:
+        before = failed_validations(cluster.scratch)
+        route = f"--route={name}:80,tls=acme"
+        with port_80_unforwarded():
+            start_service(cluster, name.partition(".")[0], *on(n1), *CHECKED, route)
+            wait_for_problem(n1, "certificate_missing", name)
+            for _ in range(count - 1):
+                expect_error(n1, "certificate_missing", "network", "retry", name)
+        expect("failed validations", failed_validations(cluster.scratch) - before, count)
+
+    with pebble(cluster.scratch) as (api, root):
+        n1.cli("network", "configure", "--acme-ca", api)
+        fail_validations("retried.test", 2)
+        expect("issued", n1.json("network", "retry")["hosts"], ["retried.test"])
+        request = partial(fetch, n2, "https://retried.test", "--cacert", root)
+        wait_until("the certificate", request, TIMEOUT)
+
+        fail_validations("limited.test", 4)
+        # An order would now succeed.
+        for host in cluster.hosts:
+            expect_error(host, "certificate_missing", "network", "retry")
+        expect("failed validations", failed_validations(cluster.scratch), 6)
 
 
 def test_port_forwarding(cluster: Cluster) -> None:

@@ -5,13 +5,13 @@ import signal
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from ..common import Arg, apt_install
+from ..common import Arg, apt_install, run
 from ..common.conda import conda_program
 from ..common.debian import unpacked
 from ..common.hosts import GATEWAY
@@ -22,8 +22,11 @@ from .steps import wait_for_port
 
 ALERTMANAGER_PORT = 9093
 NTFY_PORT = 2586
+PROXY_PORT = 3128
 SYSLOG_PORT = 514
 SYSLOG_TLS_PORT = 6514
+# A public address, which the hosts reach only through `tinyproxy`.
+BEHIND_PROXY = "198.51.100.1"
 
 # Arguments: a directory with unpacked packages, and a command.
 WITH_PACKAGES = 'mount -t overlay -o "lowerdir=$0/usr:/usr" overlay /usr; exec "$@"'
@@ -101,7 +104,7 @@ class Recorder:
 
 
 @contextmanager
-def recorder() -> Iterator[Recorder]:
+def recorder(address: str = GATEWAY) -> Iterator[Recorder]:
     recorded = Recorder()
 
     class Handler(BaseHTTPRequestHandler):
@@ -121,13 +124,30 @@ def recorder() -> Iterator[Recorder]:
         def log_message(self, format: str, *args: object) -> None:
             pass
 
-    with ThreadingHTTPServer((GATEWAY, 0), Handler) as server:
-        recorded.origin = f"http://{GATEWAY}:{server.server_port}"
+    with ThreadingHTTPServer((address, 0), Handler) as server:
+        recorded.origin = f"http://{address}:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.05,)).start()
         try:
             yield recorded
         finally:
             server.shutdown()
+
+
+@contextmanager
+def tinyproxy(scratch: Path, password: str) -> Iterator[str]:
+    """Create the address `BEHIND_PROXY`, and yield the proxy's URL with its login."""
+    config = scratch / "tinyproxy.conf"
+    config.write_text(f"Listen {GATEWAY}\nPort {PROXY_PORT}\nBasicAuth ops {password}\n")
+    rule = f"iifname lan ip daddr {BEHIND_PROXY} meta l4proto tcp reject with tcp reset"
+    chain = f"chain input {{ type filter hook input priority 0; {rule}; }}"
+    with ExitStack() as cleanup:
+        run("ip", "address", "add", BEHIND_PROXY, "dev", "lo")
+        cleanup.callback(run, "ip", "address", "delete", f"{BEHIND_PROXY}/32", "dev", "lo")
+        run("nft", "-f", "-", stdin=f"table ip proxied {{\n{chain}\n}}\n")
+        cleanup.callback(run, "nft", "delete table ip proxied")
+        with background("tinyproxy", "-d", "-c", config, log=scratch / "tinyproxy.log"):
+            wait_for_port(GATEWAY, PROXY_PORT)
+            yield f"http://ops:{password}@{GATEWAY}:{PROXY_PORT}"
 
 
 @dataclass(frozen=True)

@@ -126,7 +126,7 @@ class HttpsHost(Host):
 
 
 def _install() -> None:
-    apt_install("busybox-static", "openssl")
+    apt_install("busybox-static", "curl", "openssl")
 
 
 def _reset(cluster: Cluster) -> None:

@@ -7,10 +7,19 @@ from dataclasses import replace
 
 import pytest
 
-from ..common import run, wait_until
+from ..common import apt_install, image_archive, run, wait_until
 from ..common.hosts import GATEWAY
+from ..docker.registry import REGISTRY_PACKAGES, running_registry
 from ..volumes.steps import eventually, expect_error
-from .receivers import alertmanager, install_alertmanager, install_ntfy, ntfy, recorder
+from .receivers import (
+    BEHIND_PROXY,
+    alertmanager,
+    install_alertmanager,
+    install_ntfy,
+    ntfy,
+    recorder,
+    tinyproxy,
+)
 from .steps import (
     HEALTH_CHECKED,
     READY_CHECKED,
@@ -41,6 +50,7 @@ def install():
     SETUP.install()
     install_alertmanager()
     install_ntfy()
+    apt_install("tinyproxy-bin", *REGISTRY_PACKAGES)
 
 
 @pytest.fixture
@@ -88,7 +98,7 @@ def wait_for_alerts(server, subject, *statuses):
 def expect_url_hidden(cluster, stored):
     """`stored` is text that the journal does contain, which shows that the search works."""
     for host in cluster.hosts:
-        for route in ("alerts", "problems", "status", "events", "metrics", "secrets"):
+        for route in ("alerts", "problems", "status", "events", "metrics", "secrets", "settings"):
             assert SECRET not in api(host, f"GET /v1/{route}").expect(route, 200).text, route
         files = [file for file in host.path(host.data).iterdir() if file.is_file()]
         contents = {file.name: file.read_bytes() for file in files}
@@ -236,6 +246,33 @@ def test_each_format_gets_one_alert_for_a_flapping_task(cluster, server):
         expect_url_hidden(cluster, stored="flapping")
         n1.cli("alert", "rm", "refused")
         wait_for_no_problem(other, "refused")
+
+
+def test_alerts_and_pulls_use_the_clusters_proxy(cluster):
+    n1, n2, n3 = cluster.hosts
+    with (
+        tinyproxy(cluster.scratch, SECRET) as proxy,
+        recorder(BEHIND_PROXY) as server,
+        running_registry(cluster.scratch, f"{BEHIND_PROXY}:5000", tls=True) as registry,
+    ):
+        registry.publish(image_archive("busybox"), "far")
+        add(n1, "proxied", server.origin + HOOK)
+        assert n2.cli("alert", "test", check=False).returncode != 0
+
+        cluster.configure_nodes("--proxy", proxy, "--registry-ca", registry.authority)
+        add(n1, "pulse", f"{server.origin}/pulse", "--heartbeat", "--interval", "5s")
+        n2.cli("alert", "test", "proxied")
+        assert server.alerts(HOOK)
+        n3.cli("pull", f"{registry.address}/far")
+        # The sender of real alerts has its own client.
+        wait_until("a heartbeat", lambda: server.at("/pulse"), TIMEOUT)
+
+    for flags in ([], ["--json"]):
+        shown = n3.cli("cluster", "settings", *flags).stdout
+        assert proxy.partition("@")[2] in shown and SECRET not in shown
+    expect_url_hidden(cluster, stored="proxied")
+    cluster.configure_nodes("--proxy=none", "--registry-ca=none")
+    assert "nodes" not in n1.read("settings")
 
 
 def queue_alert(cluster, job):

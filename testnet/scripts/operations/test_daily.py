@@ -1,17 +1,32 @@
 """Contexts, listener changes, drains, the removal of schedules, and host usage."""
 
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from ..common import Agent, run, wait_until
+from ..common import Agent, expect, run, wait_until
 from ..frameworks.wire import request
-from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, eventually, start_service
-from .steps import api, create_token, on, port_held, start_ready, wait_until_ready
+from ..network.steps import CURL, save_authority
+from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, eventually, expect_error, start_service
+from .steps import (
+    HTTPS_PORT,
+    api,
+    create_token,
+    on,
+    port_held,
+    start_ready,
+    wait_for_no_problem,
+    wait_for_problem,
+    wait_until_ready,
+)
 
 MARATHON_PORT = 8080
 TAKEN_PORT = 8081
+DEFAULT_HTTP_PORT = 7829
+KUBE_PORT = 6443
+CURL_CANNOT_CONNECT = 7
 
 
 def laptop(cluster, name):
@@ -108,6 +123,62 @@ def test_up_applies_a_listener_to_a_running_agent(cluster):
     assert not n2.json("status")["listeners"].get("marathon")
     wait_until_ready(n2, "web")
     assert n2.cli("logs", "web").stdout == first_start
+
+
+def listener_probe(cluster):
+    """Return a function that names the hosts that serve a path over HTTPS on a port."""
+    curl = [*CURL, "--cacert", save_authority(cluster)]
+    curl += ["--oauth2-bearer", create_token(cluster.first, "viewer")]
+
+    def serves(host, port, path):
+        result = run(*curl, f"https://{host.address}:{port}{path}", check=False)
+        expect(result.stderr, result.returncode in (0, CURL_CANNOT_CONNECT), True)
+        return result.returncode == 0
+
+    return lambda port, path: {host.name for host in cluster.hosts if serves(host, port, path)}
+
+
+def test_listeners_follow_the_cluster_unless_a_node_overrides_them(cluster):
+    _, n2, n3 = cluster.hosts
+    # This drops the --http-listen that each host of the suite has.
+    n2.cli("up", "--cluster-listeners=true")
+    serving = listener_probe(cluster)
+    http = partial(serving, DEFAULT_HTTP_PORT, "/v1/status")
+    kube = partial(serving, KUBE_PORT, "/api/v1/namespaces/default/pods")
+    pids = [host.read("status")["pid"] for host in cluster.hosts]
+
+    cluster.configure_nodes("--http-listen=0.0.0.0", "--kube-listen=0.0.0.0")
+    eventually("the Kubernetes listeners", kube, cluster.names)
+    eventually("the cluster's HTTPS listeners", http, {"n2"})
+    assert [host.read("status")["pid"] for host in cluster.hosts] == pids
+
+    n3.cli("up", "--cluster-listeners=false")
+    cluster.recover()
+    assert kube() == {"n1", "n2"}
+
+    cluster.configure_nodes("--http-listen=off", "--kube-listen=off")
+    eventually("the open listeners", lambda: http() | kube(), set())
+    assert serving(HTTPS_PORT, "/v1/status") == {"n1", "n3"}
+    assert [host.read("status")["pid"] for host in cluster.hosts[:2]] == pids[:2]
+    for host in (n2, n3):
+        host.cli("up", "--cluster-listeners=true", *host.flags)
+
+
+@pytest.mark.breadth
+def test_cluster_listener_on_a_port_in_use(cluster):
+    n1, n2, _ = cluster.hosts
+    start_service(cluster, "shop", "-p", f"published={TAKEN_PORT},target=80,mode=ingress")
+    expect_error(n1, "port_taken", "cluster", "configure", f"--kube-listen=0.0.0.0:{TAKEN_PORT}")
+    assert "nodes" not in n1.read("settings")
+
+    kube = partial(listener_probe(cluster), KUBE_PORT, "/version")
+    with port_held(n2, KUBE_PORT):
+        cluster.configure_nodes("--kube-listen=0.0.0.0")
+        problem = wait_for_problem(n1, "requirement_missing", n2.name)
+        assert str(KUBE_PORT) in problem["cause"] and "--kube-listen" in problem["hint"]
+    eventually("the listeners", kube, cluster.names)
+    wait_for_no_problem(n1, n2.name)
+    cluster.configure_nodes("--kube-listen=off")
 
 
 def test_drain_waits_for_ready_replacements(cluster):

@@ -9,13 +9,17 @@ import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
-from ..backups.repositories import path_repository
+from ..backups.machines import restic_replaced
+from ..backups.repositories import path_repository, quick_repository
 from ..backups.steps import configure
 from ..common import Failure, expect, wait_until
 from ..common.hosts import power_off_together
+from ..compose.steps import new_project, service
+from ..projects.steps import project_volume, summary, wait_for_verdict
 from ..replication.steps import Volume
 from ..volumes.steps import eventually, expect_error, start_service
 from . import faults
@@ -135,6 +139,39 @@ def job_samples(host, name, job):
     return {labels.get("kind"): value for labels, value in samples if labels["starling_job"] == job}
 
 
+def test_members_without_a_usable_restic(cluster):
+    n1, project = cluster.first, new_project(cluster, "shop")
+    project.define({"db": service(volumes=["rows:/data"])}, volumes={"rows": None})
+    project.up("--copies=2")
+    roles = project_volume(cluster, project).wait_healthy(n1)
+    wait_for_verdict(n1, project, survives=True)
+    old = cluster.scratch / "old-restic"
+    old.write_text("#!/bin/sh\necho restic 0.12.1 compiled with go1.18.1 on linux/amd64\n")
+    old.chmod(0o755)
+
+    def lacking(host):
+        listed = host.read("status").get("problems", [])
+        return {it["node"]: it for it in listed if it["code"] == "requirement_missing"}
+
+    def expect_lacking(*members):
+        names = {member.name for member in members}
+        for host in cluster.hosts:
+            eventually(f"the status of {host.name}", lambda host=host: set(lacking(host)), names)
+
+    with restic_replaced(roles.replica, None), restic_replaced(roles.spare, old):
+        configure(n1, quick_repository(n1))
+        expect_lacking(roles.replica, roles.spare)
+        assert all("restic" in problem["hint"] for problem in lacking(n1).values())
+        assert "0.12.1" in lacking(n1)[roles.spare.name]["cause"]
+        wait_for_verdict(n1, project, survives=False)
+        text = summary(n1, project)["verdict"]["text"]
+        assert roles.replica.name in text and roles.spare.name not in text
+    expect_lacking()
+    wait_for_verdict(n1, project, survives=True)
+    n1.cli("backup", "disable")
+    project.compose("down", "-v")
+
+
 def test_lost_node_full_disk_and_replicated_volume(cluster):
     n1 = cluster.first
     started = time.time()
@@ -221,6 +258,13 @@ def test_faults_of_partitions_and_administrators(cluster):
         expect_in_status_and_metrics(n3, expected)
         # An administrator's setting is named, and not overridden.
         assert "eth0/forwarding" in n1.cli("status", "--json").stdout
+
+        retry = partial(api, n1, "POST /v1/certificates/retry")
+        outsider = create_token(n1, "deployer", "--namespace=team")
+        assert retry({}, outsider).json()["hosts"] == []
+        retry({"host": "site.test"}, outsider).expect("another namespace's route", 404)
+        owner = create_token(n1, "deployer", "--namespace=default")
+        assert "site.test" in retry({}, owner).expect("an order that fails", 409).text
     expect_no_problems(cluster)
 
     # Only the removed host lists its removal.
