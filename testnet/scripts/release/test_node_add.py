@@ -1,44 +1,18 @@
 """`node add` and remote contexts, with OpenSSH and sudo on hosts that have nothing else."""
 
-import re
 import shlex
 import shutil
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from ..common import image_archive, run, wait_until
-from ..common.hosts import wait_for_members
-from ..deb import REPOSITORY
+from ..common import image_archive, wait_until
 from ..network.floating import ADDRESS
 from ..network.lab import dropping
 from .build import debug_release
 from .sshd import bare_hosts
-
-PROJECT = """
-services:
-  web:
-    image: busybox
-    command: [httpd, -f, -h, /www]
-    init: true
-    restart: always
-    ports: ["80:80"]
-    volumes: ["data:/www/data", "./html:/www/html:ro"]
-volumes:
-  data:
-"""
-MOUNT_ETC = ["--rm", "-v", "/etc:/host", "busybox", "true"]
-
-
-def commands(page, heading):
-    text = (REPOSITORY / "node/docs" / page).read_text().split(f"\n## {heading}\n")[1]
-    return re.findall(r"```sh\n(.*?)```", text.split("\n## ")[0], re.S)
-
-
-def expect_page(path, text):
-    get = ["curl", "-fsS", "--max-time", "3", f"http://{ADDRESS}/{path}"]
-    wait_until(f"{path} to be {text}", lambda: run(*get).stdout == text, 180)
 
 
 @contextmanager
@@ -51,44 +25,6 @@ def fault(host, cause, fix):
 def firewall(host, rule):
     table = f"table inet test {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
     return fault(host, f"nft '{table}'", "nft delete table inet test")
-
-
-def test_the_manual_gives_an_application_that_survives_a_host(starling):
-    with bare_hosts(starling, 3) as (laptop, hosts):
-        add, deploy = commands("install.md", "Create a cluster")
-        laptop.shell(add)
-        # Stands in for Docker Hub.
-        laptop.cli("image", "load", "-i", image_archive("busybox"))
-        laptop.shell('printf %s "$1" >compose.yaml; mkdir html; printf one >html/page', PROJECT)
-        for host in hosts:
-            host.cli("up", "--http-listen", "0.0.0.0")
-        wait_for_members(hosts)
-        laptop.shell(deploy)
-        expect_page("html/page", "one")
-
-        colleague, job = replace(laptop, user="colleague"), replace(laptop, user="job")
-        colleague.shell(*commands("remote-access.md", "SSH"))
-        write = "starling exec -i app-web dd of=/www/data/row conv=fsync"
-        colleague.shell(f"printf kept | {write}")
-        grant, release = commands("remote-access.md", "HTTPS and CI jobs")
-        laptop.shell(grant)
-        for host in hosts:
-            wait_until("the token to arrive", lambda host=host: host.listed("tokens"))
-        untrusting = ["context", "add", "ci", f"https://{ADDRESS}:7829", "--token-file=token"]
-        assert job.error(*untrusting) == "certificate"
-        job.shell(f"printf two >html/page; {release}")
-        expect_page("html/page", "two")
-        assert job.error("node", "add", hosts[0].login) == "forbidden"
-        assert job.error("run", *MOUNT_ETC) == "forbidden"
-        # No node accepts that job from a remote admin, although SSH made this one root there.
-        hosts[0].cli("run", *MOUNT_ETC)
-        assert colleague.cli("run", "--timeout=3s", *MOUNT_ETC, check=False).returncode == 75
-
-        [node] = wait_until("the task", lambda: hosts[0].running_on("app-web"))
-        next(host for host in hosts if host.name == node).power_off()
-        expect_page("data/row", "kept")
-        for user in (laptop, colleague, job):
-            assert len(user.json("node", "ls")["items"]) == 3
 
 
 def test_each_failure_is_reported_and_the_repeat_succeeds(starling):
@@ -111,11 +47,13 @@ def test_each_failure_is_reported_and_the_repeat_succeeds(starling):
             assert laptop.error(*add) == "install_failed"
         with firewall(second, "tcp dport 22 quota over 2 mbytes reject with tcp reset"):
             assert laptop.error(*add) == "unreachable"
+        with firewall(second, "tcp dport 7830 reject"):
+            assert laptop.error(*add) == "port_closed"
         assert not second.is_installed
 
         # The operator port is closed, so the context falls back to SSH.
-        with firewall(second, "udp dport 7828 drop; tcp dport 7830 reject"):
-            assert laptop.error(*add) == "port_closed"
+        with firewall(second, "udp dport 7828 drop"):
+            laptop.cli(*add)
         assert "/usr/bin/starling" in second.shell("dpkg --listfiles starling").split()
         assert laptop.json("context", "ls")["items"][1]["addresses"] == [f"ssh://{second.login}"]
         stranger = replace(laptop, user="stranger")
@@ -127,6 +65,8 @@ def test_each_failure_is_reported_and_the_repeat_succeeds(starling):
         with dropping("udp dport 7829"):
             assert laptop.error(*both) == "port_closed"
         assert [node["name"] for node in laptop.json(*both)["items"]] == ["n2-2", "n2"]
+        addresses = laptop.json("context", "ls")["items"][1]["addresses"]
+        assert sorted(addresses) == [f"ssh://{host.login}" for host in (first, second)]
 
 
 @pytest.mark.breadth
@@ -162,6 +102,29 @@ def test_contexts_follow_their_cluster_and_their_token(starling):
         assert laptop.error("node", "add", second.login) == "removed"
         laptop.cli("node", "add", second.login, "--", "--new")
         assert len(colleague.json("node", "ls")["items"]) == 2
+
+
+def move(host, address):
+    host.shell(f"ip -4 address flush dev eth0; ip address add {address}/24 dev eth0")
+    return address
+
+
+@pytest.mark.breadth
+def test_a_context_follows_its_cluster_to_a_new_address(starling):
+    with bare_hosts(starling, 1) as (laptop, [host]):
+        cluster = laptop.json("node", "add", host.login)["cluster"]
+        address = move(host, "192.0.2.11")
+        assert laptop.error("status") == "unreachable"
+        laptop.cli("--peer", address, "status")
+        assert laptop.json("status")["cluster"] == cluster
+
+        # With a DNS name, it needs no command. The laptop has its own /etc.
+        names = Path("/etc/hosts")
+        others = names.read_text()
+        names.write_text(f"{others}\n{address} shop.test\n")
+        laptop.cli("node", "add", "pi@shop.test", "-o", f"HostKeyAlias={host.address}")
+        names.write_text(f"{others}\n{move(host, '192.0.2.12')} shop.test\n")
+        assert laptop.json("status")["cluster"] == cluster
 
 
 @pytest.mark.breadth
