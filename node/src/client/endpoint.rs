@@ -177,7 +177,7 @@ impl Https {
     fn unreachable(&self, why: impl ToString) -> Complaint {
         Complaint::new("unreachable", format!("cannot connect to {}", self.url))
             .because(why)
-            .hint("`starling up --http-listen 0.0.0.0` on the node serves https://HOST:7829")
+            .hint("`starling cluster configure --http-listen 0.0.0.0` serves https://HOST:7829")
     }
 
     async fn open(&self) -> Result<Box<dyn Duplex>, Complaint> {

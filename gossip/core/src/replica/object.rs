@@ -91,7 +91,7 @@ pub enum Kind {
     Tiebreaker,
     /// The latest [`Reboot`](crate::reboot::Reboot), and the progress of each node.
     Reboot,
-    /// The encrypted listeners, registry settings and proxy of the nodes that have none of their own.
+    /// An encrypted listener, registry setting or proxy, for the nodes that have none of their own.
     NodeDefaults,
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_api::types::Complaint;
+use starling_api::types::settings::{LISTENERS, NodeDefaults};
 use starling_core::effect::Input;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -97,11 +98,13 @@ pub(super) struct Follower {
 impl Follower {
     /// Runs until the agent stops.
     pub(super) async fn run(self) -> Result<(), Gone> {
-        let mut changes = self.agent.store.watch(Interest::Object(defaults::object().id()));
+        let objects =
+            LISTENERS.map(|name| defaults::object(&NodeDefaults::listener_key(name)).id());
+        let mut changes = self.agent.store.watch(Interest::Objects(objects.into()));
         let mut open = BTreeMap::new();
         while self.own.options.cluster_listeners != Some(false) {
             let sealed = self.agent.store.look(|core, _| defaults::sealed(core)).await?;
-            let is_settled = match defaults::open(&self.agent, sealed) {
+            let is_settled = match defaults::open(&self.agent, &sealed) {
                 Some(shared) => self.apply(shared.listeners, &mut open).await,
                 None => false,
             };

@@ -15,10 +15,14 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use starling_api::types::Complaint;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Name;
 
 use super::tls::Validity;
+
+pub const PEM_HINT: &str =
+    "give a PEM file; `openssl x509 -inform der -in FILE` converts a binary one";
 
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -82,6 +86,23 @@ pub fn public_part(pem: &str) -> String {
             ]
         })
         .collect()
+}
+
+/// As [`public_part`], for a user's file. It refuses one that has no certificate, or a damaged one.
+pub fn trusted_part(pem: &str) -> Result<String, Complaint> {
+    let (public, begin) = (public_part(pem), "BEGIN CERTIFICATE-");
+    let mut all = CertificateDer::pem_slice_iter(public.as_bytes()).flatten();
+    let why = match pem.matches(begin).count() {
+        0 => "it has no certificate",
+        count if count != public.matches(begin).count() => "a certificate is cut off or indented",
+        _ if all.any(|der| x509_parser::parse_x509_certificate(&der).is_err()) => {
+            "a certificate is damaged"
+        }
+        _ => return Ok(public),
+    };
+    Err(Complaint::new("bad_certificate", "cannot use this certificate authority")
+        .because(why)
+        .hint(PEM_HINT))
 }
 
 fn parameters(name: &str, names: &Names) -> Result<CertificateParams, Failure> {
@@ -159,5 +180,27 @@ impl Authority {
         // The default derives from the key, and Firefox refuses two certificates with one number.
         params.serial_number = Some(rand::random::<u64>().into());
         Ok(params.signed_by(&other.key, &self.issuer())?.pem())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_users_file_gives_all_its_certificates_and_no_key() {
+        let [certificate, key] = Authority::generate(&Names::new()).expect("generated");
+        let clean = trusted_part(&certificate).expect("valid");
+        for file in [
+            format!("{key}{certificate}"),
+            certificate.replace('\n', "\r\n"),
+            format!("Issuer: x\n{certificate}"),
+        ] {
+            assert_eq!(trusted_part(&file).as_ref(), Ok(&clean));
+        }
+        let cut = format!("{certificate}{}", &certificate[..200]);
+        for file in [String::new(), key, cut, certificate.replace("MII", "AAA")] {
+            assert!(trusted_part(&file).is_err(), "{file}");
+        }
     }
 }

@@ -134,7 +134,7 @@ async fn find(agent: &Agent, backups: &Backups, restic: &mut Restic) -> Result<V
 pub(crate) async fn run(agent: Agent, backups: Backups) -> Result<(), Gone> {
     let (mut restic, mut reported) = (Restic::default(), None);
     let backup = ObjectName::new(Kind::Backup, "", "").id();
-    let mut changes = agent.store.watch(crate::store::Interest::Object(backup));
+    let mut changes = agent.store.watch(crate::store::Interest::Objects([backup].into()));
     let mut listeners = agent.shared_listeners.subscribe();
     loop {
         let lacks = find(&agent, &backups, &mut restic).await?;

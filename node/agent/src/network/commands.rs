@@ -221,8 +221,11 @@ impl NetworkManager {
         &self,
         principal: &Principal,
         ack: Ack,
-        request: ConfigureOverlay,
+        mut request: ConfigureOverlay,
     ) -> Result<Accepted, ServiceError> {
+        if let Some(pem) = request.acme_ca.as_mut().filter(|pem| !pem.is_empty()) {
+            *pem = crate::host::authority::trusted_part(pem).map_err(ServiceError::invalid)?;
+        }
         let asked = request.clone();
         let check = move |reader: Reader<'_>| {
             let new = asked.over(reader.core.state().overlay_settings());

@@ -274,13 +274,18 @@ pub(super) fn check_proxy_ports(
     Ok(())
 }
 
-/// Refuses a TCP port for a listener on all nodes if a job publishes it, or routes use it.
+/// Refuses a TCP port for a listener on all nodes if a job, the routes or the members use it.
 pub(crate) fn check_listeners(reader: Reader<'_>, ports: &[u16]) -> Result<(), ServiceError> {
     let directory = Directory::of(reader);
-    let mut rows = PortTable::of(reader.core, &directory).0.into_iter();
-    match rows
-        .find(|(port, used, _)| !port.udp && ports.contains(&port.number) && *used != Use::Agent)
-    {
+    let cards = reader.core.state().nodes().map(|(_, card)| card);
+    let listeners =
+        BTreeSet::from_iter(cards.flat_map(|card| card.listeners.values()).map(|own| own.port()));
+    let is_rival = |(port, used, _): &(Port, Use, Owner<'_>)| {
+        !port.udp
+            && ports.contains(&port.number)
+            && !(*used == Use::Agent && listeners.contains(&port.number))
+    };
+    match PortTable::of(reader.core, &directory).0.into_iter().find(is_rival) {
         Some((port, used, owner)) => {
             Err(port_taken(port, Use::Agent, used, &describe(owner, None))
                 .hint("give the listener another port, as in 0.0.0.0:PORT"))

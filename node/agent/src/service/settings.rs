@@ -36,12 +36,13 @@ impl Service {
             let (mut commit, (old, expected)) =
                 (Commit::default(), agent.store.look(stored).await?);
             let new = change.over(old).map_err(ServiceError::invalid)?;
+            let mut is_staged = false;
             if let Some(nodes) = change.nodes.clone() {
                 let opened = Vec::from_iter(nodes.opened().map(|(_, own)| own.port()));
-                defaults::stage(agent, nodes, &mut commit).await?;
+                is_staged = defaults::stage(agent, nodes, &mut commit).await?;
                 agent.store.read(move |reader| check_listeners(reader, &opened)).await??;
             }
-            if new != old || change.nodes.is_none() {
+            if new != old || !is_staged {
                 commit.put(ClusterSettings::object(), expected, Some(new))?;
             }
             let result = agent.commit(principal, commit, Ack::Replicated).await;

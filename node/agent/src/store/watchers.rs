@@ -55,7 +55,7 @@ pub(crate) enum Interest {
     Job(JobId),
     /// The document with this id, and its jobs.
     Document(String),
-    Object(ObjectId),
+    Objects(BTreeSet<ObjectId>),
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Watchers {
             let is_concerned = match &watcher.interest {
                 Interest::Everything => true,
                 Interest::Job(job) => changes.jobs.contains(job),
-                Interest::Object(object) => changes.objects.contains(object) || changes.has_lagged,
+                Interest::Objects(all) => !changes.objects.is_disjoint(all) || changes.has_lagged,
                 Interest::Document(wanted) => changes.documents.iter().any(|(_, id)| id == wanted),
             };
             if is_concerned {

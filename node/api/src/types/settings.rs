@@ -11,7 +11,7 @@ use super::Complaint;
 
 mod defaults;
 
-pub use self::defaults::{DefaultsChange, NodeDefaults};
+pub use self::defaults::{DefaultsChange, LISTENERS, NodeDefaults};
 
 /// A reply has all fields. A request changes only those that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -6,14 +6,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use gossip_core::overlay::Range;
 use gossip_core::spec::reference;
-use starling_api::file::FILE_BYTES_MAX;
 use starling_api::job::container::pair;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, IssuedCertificates, NetworkView, OverlayView, PortView,
     RetryCertificates, ServiceView,
 };
 use starling_api::text::segment;
-use starling_api::types::Complaint;
 use starling_core::view::Listing;
 
 use super::addresses::{self, AddressCommand};
@@ -167,13 +165,9 @@ pub(crate) async fn run(
                 metered,
                 ack,
             } = args;
-            let read = |path: PathBuf| {
-                let unreadable =
-                    Complaint::new("bad_file", format!("cannot read {}", path.display()));
-                runtime::input::read_text_file(&path, FILE_BYTES_MAX)
-                    .map_err(|error| unreadable.because(error))
-            };
-            let (subnet, acme_ca) = (subnet.map(String::from), acme_ca.map(read).transpose()?);
+            let acme_ca =
+                acme_ca.as_deref().map(super::settings::nodes::read_authority).transpose()?;
+            let subnet = subnet.map(String::from);
             let request = ConfigureOverlay {
                 subnet,
                 http_port,

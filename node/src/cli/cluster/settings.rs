@@ -1,6 +1,6 @@
 //! `cluster`: the settings that all nodes share.
 
-mod nodes;
+pub(super) mod nodes;
 mod stop;
 mod tiebreaker;
 

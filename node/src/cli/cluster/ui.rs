@@ -40,7 +40,7 @@ pub(crate) struct UiArgs {
 
 fn loopback(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse().ok().filter(|it: &SocketAddr| it.ip().is_loopback());
-    address.ok_or_else(|| "use an address such as 127.0.0.1:8000; for other hosts, use `starling up --http-listen`".to_owned())
+    address.ok_or_else(|| "use an address such as 127.0.0.1:8000; for other hosts, use `starling cluster configure --http-listen`".to_owned())
 }
 
 struct Proxy {

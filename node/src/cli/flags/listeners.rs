@@ -49,9 +49,10 @@ pub(crate) struct ListenerArgs {
 }
 
 pub(crate) fn listen<const PORT: u16>(text: &str) -> Result<Listen, String> {
-    match text.parse().ok().or(text.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, PORT))) {
+    let bare = text.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, PORT));
+    match text.parse().or_else(|_| format!("{text}:{PORT}").parse()).ok().or(bare) {
         None if text != "off" => {
-            Err(format!("use an address such as 0.0.0.0:{PORT} or 192.168.1.20, or off"))
+            Err(format!("use an address such as 0.0.0.0, [::] or 127.0.0.1:{PORT}, or off"))
         }
         address => Ok(Listen(address)),
     }

@@ -195,10 +195,12 @@ struct Advertised(Option<IpAddr>);
 
 fn advertised(text: &str) -> Result<Advertised, &'static str> {
     match text.parse::<IpAddr>() {
-        Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => Ok(Advertised(Some(ip))),
+        Ok(ip) if !(ip.is_unspecified() || ip.is_multicast() || ip.is_loopback()) => {
+            Ok(Advertised(Some(ip)))
+        }
         Err(_) if text == "none" => Ok(Advertised(None)),
         _ => Err(
-            "use an IP address without a port, such as 203.0.113.7; the ports must be this host's",
+            "use an address that other hosts reach, without a port, such as 203.0.113.7; the ports must be this host's",
         ),
     }
 }

@@ -135,13 +135,27 @@ async fn look_up(
     sources: &[Arc<Session>],
     lookup: &Lookup<'_>,
 ) -> Result<(usize, Found), ImageError> {
-    let mut rest = sources.len();
+    let (mut rest, mut misconfigured) = (sources.len(), None);
     for (at, session) in sources.iter().enumerate() {
         rest -= 1;
         match lookup.find(session).await {
             Ok(found) => return Ok((at, found)),
+            // At a site without internet, the mirror's fault is the one to fix.
+            Err(
+                error @ ImageError::Registry(
+                    RegistryError::NoHost { .. } | RegistryError::TimedOut { .. },
+                ),
+            ) if rest == 0 => return Err(misconfigured.unwrap_or(error)),
             Err(error) if rest == 0 => return Err(error),
-            Err(error) => tracing::warn!(mirror = session.host, %error, "a mirror is passed over"),
+            Err(error) => {
+                tracing::warn!(mirror = session.host, %error, "a mirror is passed over");
+                if let ImageError::Registry(
+                    RegistryError::Tls { .. } | RegistryError::NoTls { .. },
+                ) = error
+                {
+                    misconfigured.get_or_insert(error);
+                }
+            }
         }
     }
     Err(ImageError::Unknown { wanted: lookup.reference.to_string() })

@@ -191,8 +191,10 @@ impl Route {
                 Err("ACME cannot issue a wildcard certificate; use tls=cluster or tls=secret:NAME"
                     .to_owned())
             }
+            // Clients refuse a wildcard for a whole top-level domain, and send no name for an address.
             Some(Tls::Cluster)
-                if self.host == "*" || self.host.parse::<std::net::IpAddr>().is_ok() =>
+                if (self.host.starts_with('*') && self.host.matches('.').count() < 2)
+                    || self.host.parse::<std::net::IpAddr>().is_ok() =>
             {
                 Err("tls=cluster needs a DNS name, such as app.internal or *.site.internal"
                     .to_owned())
@@ -260,7 +262,7 @@ mod tests {
             "a.example/api/v1:8080,tls=acme",
             "*.a:1,tls=secret:c",
             "*:80",
-            "*.a:1,tls=cluster",
+            "*.a.b:1,tls=cluster",
         ] {
             assert_eq!(text.parse::<Route>().expect(text).to_string(), text);
         }
@@ -279,6 +281,7 @@ mod tests {
             "*.a:1,tls=acme",
             "a:1,x",
             "*:1,tls=cluster",
+            "*.lan:1,tls=cluster",
             "192.0.2.1:1,tls=cluster",
         ] {
             assert!(text.parse::<Route>().is_err(), "{text:?}");

@@ -38,6 +38,8 @@ const STEP_EVERY: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long each member waits for the one ranked before it.
 const TURN: Duration = Duration::from_secs(120);
+/// How long two concurrent changes of a schedule take to meet.
+const SETTLES_WITHIN: Duration = Duration::from_secs(1);
 const DAY_S: i64 = 24 * 3600;
 /// Of a certificate from the cluster's authority.
 const LIFETIME_S: i64 = 90 * DAY_S;
@@ -74,13 +76,13 @@ impl Wanted {
     fn host(&self) -> &str {
         &self.object.name
     }
+}
 
-    /// `None` until this node has the key.
-    fn schedule(&self, agent: &Agent) -> Option<Schedule> {
-        let Some(stored) = &self.schedule else { return Some(Schedule::default()) };
-        let bytes = stored.plaintext(Kind::Acme, &agent.facts.key)?;
-        Some(serde_json::from_slice(&bytes).unwrap_or_default())
-    }
+/// `None` until this node has the key.
+fn read_schedule(agent: &Agent, stored: Option<&StoredValue>) -> Option<Schedule> {
+    let Some(stored) = stored else { return Some(Schedule::default()) };
+    let bytes = stored.plaintext(Kind::Acme, &agent.facts.key)?;
+    Some(serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
 impl Survey {
@@ -131,7 +133,8 @@ impl Survey {
             bytes.is_some_and(|bytes| !Certificate::read(&bytes).is_some_and(is_current))
         };
         let due = self.wanted.iter().filter(is_due);
-        due.filter_map(|wanted| Some((wanted, wanted.schedule(agent)?))).collect()
+        due.filter_map(|wanted| Some((wanted, read_schedule(agent, wanted.schedule.as_ref())?)))
+            .collect()
     }
 
     /// Identifies the settings that an order depends on.
@@ -171,7 +174,7 @@ impl Survey {
         old: &Schedule,
     ) -> Result<(), Failure> {
         let (agent, name) = (&manager.agent, schedule_object(wanted.host()));
-        store(agent, name.clone(), &old.begun(wall_now(), acme::ORDER_TIMEOUT)).await?;
+        begin(agent, &name, old).await?;
         match acme::order(manager, &self.settings, wanted.host()).await {
             Ok(pem) => {
                 keep(agent, wanted, self.settings.acme_directory.clone(), pem).await?;
@@ -203,6 +206,23 @@ impl Survey {
         let condition = Condition::new(Code::CertificateMissing, host, cause.clone(), hint);
         Some(condition.with_warning(cause).in_namespace(&wanted.namespace))
     }
+}
+
+/// Stores that an order is under way. Of two nodes that do so at once, one fails.
+async fn begin(agent: &Agent, name: &ObjectName, old: &Schedule) -> Result<(), Failure> {
+    let expect = async |expected: &Schedule| {
+        let name = name.clone();
+        let current = agent.store.look(move |core, _| stored(core, &name)).await?;
+        match read_schedule(agent, current.as_ref()).as_ref() == Some(expected) {
+            true => Ok::<_, Failure>(()),
+            false => Err("another order for it has just begun".into()),
+        }
+    };
+    expect(old).await?;
+    let begun = old.begun(rand::random(), wall_now(), acme::ORDER_TIMEOUT + SETTLES_WITHIN);
+    store(agent, name.clone(), &begun).await?;
+    sleep(SETTLES_WITHIN).await;
+    expect(&begun).await
 }
 
 async fn keep(agent: &Agent, wanted: &Wanted, issuer: String, pem: String) -> Result<(), Failure> {

@@ -44,6 +44,8 @@ pub(super) struct Schedule {
     next: u64,
     /// Until then, an order is under way or the CA has asked for a pause.
     held_until: u64,
+    /// Random. It tells a node whether that order is its own.
+    order: u64,
     /// When the CA will have forgiven all failed validations.
     forgiven_at: u64,
     failed_validations: usize,
@@ -81,9 +83,9 @@ impl Schedule {
     }
 
     /// What is stored during an order. It counts as failed if its node is lost.
-    pub(super) fn begun(&self, now: WallTime, limit: Duration) -> Self {
+    pub(super) fn begun(&self, order: u64, now: WallTime, limit: Duration) -> Self {
         let held_until = now.0.saturating_add(millis(limit));
-        Self { held_until, forgiven_at: self.forgiven_with_another(now), ..self.clone() }
+        Self { order, held_until, forgiven_at: self.forgiven_with_another(now), ..self.clone() }
     }
 
     pub(super) fn succeeded(&self) -> Self {
@@ -169,8 +171,8 @@ mod tests {
     #[test]
     fn an_order_holds_off_other_nodes_unless_its_clock_is_far_ahead() {
         let (now, limit) = (WallTime(START), Duration::from_secs(90));
-        assert_eq!(Schedule::default().begun(now, limit).allowed_at(now).0, START + 90_000);
-        let ahead = Schedule::default().begun(WallTime(START + 400 * DAY), limit);
+        assert_eq!(Schedule::default().begun(1, now, limit).allowed_at(now).0, START + 90_000);
+        let ahead = Schedule::default().begun(1, WallTime(START + 400 * DAY), limit);
         assert!(ahead.due_at("", now) <= now);
     }
 }

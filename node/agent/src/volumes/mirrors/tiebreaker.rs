@@ -41,10 +41,10 @@ impl Stored {
     }
 }
 
-/// Its object, and the one that has the cluster's proxy.
-pub(super) struct Sealed(StoredValue, Option<StoredValue>);
+/// Its object, and those that have the cluster's proxy.
+pub(super) struct Sealed(StoredValue, Vec<StoredValue>);
 
-type Versions = (Arc<Body>, Option<Arc<Body>>);
+type Versions = Vec<Arc<Body>>;
 
 /// The versions that were decrypted last.
 #[derive(Debug, Default)]
@@ -55,11 +55,11 @@ impl Cache {
     pub(super) fn open(&self, agent: &Agent, sealed: Option<Sealed>) -> Option<Tiebreaker> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (Sealed(own, shared), old) = (sealed?, known.take());
-        let shared = shared.filter(StoredValue::has_key);
-        let versions = (Arc::clone(&own.body), shared.as_ref().map(|own| Arc::clone(&own.body)));
+        let readable = shared.iter().filter(|own| own.has_key()).chain([&own]);
+        let versions = Vec::from_iter(readable.map(|own| Arc::clone(&own.body)));
         let decrypt = || {
             let text = own.plaintext(Kind::Tiebreaker, &agent.facts.key)?;
-            let proxies = defaults::proxies(&defaults::open(agent, shared).unwrap_or_default());
+            let proxies = defaults::proxies(&defaults::open(agent, &shared).unwrap_or_default());
             let opened = serde_json::from_slice::<Stored>(&text).ok()?.open(proxies).ok()?;
             Some((versions.clone(), opened))
         };

@@ -9,11 +9,13 @@ use url::{Position, Url};
 
 use crate::types::Complaint;
 
-const LISTENERS: [&str; 5] = ["http", "kube", "marathon", "mesos", "zk"];
+pub const LISTENERS: [&str; 5] = ["http", "kube", "marathon", "mesos", "zk"];
 const STORED_BYTES_MAX: usize = 256 << 10;
+/// It is part of the name of an object.
+const REGISTRY_BYTES_MAX: usize = 200;
 const HIDDEN: &str = "hidden";
 
-/// The stored value.
+/// Each setting is stored as one of these that has nothing else, so that concurrent changes merge.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeDefaults {
@@ -91,7 +93,10 @@ fn check_proxy(text: &str) -> Result<(), Complaint> {
 fn check_registry(text: &str) -> Result<(), Complaint> {
     let is_plain =
         |own: char| own.is_ascii_lowercase() || own.is_ascii_digit() || ".-:[]".contains(own);
-    if !text.chars().all(is_plain) || Url::parse(&format!("https://{text}")).is_err() {
+    if text.len() > REGISTRY_BYTES_MAX
+        || !text.chars().all(is_plain)
+        || Url::parse(&format!("https://{text}")).is_err()
+    {
         let hint = "use HOST[:PORT] in lower case and without https://, such as registry.lan:5000";
         return Err(invalid(format!("{text:?} is not the address of a registry"), hint));
     }
@@ -99,6 +104,46 @@ fn check_registry(text: &str) -> Result<(), Complaint> {
 }
 
 impl NodeDefaults {
+    pub fn listener_key(protocol: &str) -> String {
+        format!("{protocol}-listen")
+    }
+
+    /// Each setting that has a value, by the name of its flag.
+    pub fn split(self) -> BTreeMap<String, Self> {
+        let Self { listeners, registry_ca, registry_mirrors, plain_registries, proxy, no_proxy } =
+            self;
+        let listeners = listeners.into_iter().map(|own| {
+            (Self::listener_key(&own.0), Self { listeners: [own].into(), ..Self::default() })
+        });
+        let mirrors = registry_mirrors.into_iter().map(|own| {
+            (
+                format!("registry-mirror={}", own.0),
+                Self { registry_mirrors: [own].into(), ..Self::default() },
+            )
+        });
+        let others = [
+            ("registry-ca", Self { registry_ca, ..Self::default() }),
+            ("plain-registry", Self { plain_registries, ..Self::default() }),
+            ("proxy", Self { proxy, ..Self::default() }),
+            ("no-proxy", Self { no_proxy, ..Self::default() }),
+        ];
+        let others = others.into_iter().filter(|(_, own)| *own != Self::default());
+        listeners.chain(mirrors).chain(others.map(|(key, own)| (key.to_owned(), own))).collect()
+    }
+
+    /// Reverses [`Self::split`].
+    pub fn merge(mut self, other: Self) -> Self {
+        self.listeners.extend(other.listeners);
+        self.registry_ca += &other.registry_ca;
+        self.registry_mirrors.extend(other.registry_mirrors);
+        self.plain_registries.extend(other.plain_registries);
+        Self {
+            proxy: self.proxy.or(other.proxy),
+            no_proxy: self.no_proxy.or(other.no_proxy),
+            ..self
+        }
+    }
+
     /// What a reply has.
     pub fn shown(self) -> Option<DefaultsChange> {
         (self != Self::default()).then(|| DefaultsChange {
@@ -159,7 +204,9 @@ impl DefaultsChange {
         new.check_listeners()?;
         for (registry, mirrors) in self.registry_mirrors {
             mirrors.iter().chain([&registry]).try_for_each(|own| check_registry(own))?;
-            new.registry_mirrors.insert(registry, mirrors);
+            let is_hub = ["index.docker.io", "registry-1.docker.io"].contains(&registry.as_str());
+            new.registry_mirrors
+                .insert(if is_hub { "docker.io".to_owned() } else { registry }, mirrors);
         }
         new.registry_mirrors.retain(|_, mirrors| !mirrors.is_empty());
         if let Some(plain) = self.plain_registries {
@@ -210,11 +257,13 @@ mod tests {
         let first = after(&NodeDefaults::default(), first).expect("valid");
         let both = after(&first, json!({"listeners": {"kube": "[::]:6443"}})).expect("valid");
         assert!(both.listeners.len() == 2 && both.proxy == first.proxy);
+        let parts = both.clone().split();
+        assert_eq!(parts.len(), 4);
+        assert!(parts.into_values().fold(NodeDefaults::default(), NodeDefaults::merge) == both);
         let reply = json!(both.clone().shown());
         assert!(!reply.to_string().contains("secret"));
         assert!(after(&both, reply) == Some(both));
-        let removal =
-            json!({"listeners": {"http": ""}, "registry_mirrors": {"docker.io": []}, "proxy": ""});
+        let removal = json!({"listeners": {"http": ""}, "registry_mirrors": {"index.docker.io": []}, "proxy": ""});
         assert!(after(&first, removal).is_some_and(|own| own.shown().is_none()));
     }
 

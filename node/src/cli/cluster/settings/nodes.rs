@@ -1,9 +1,10 @@
 //! The flags of `cluster configure` that stand in for each node's own settings.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use starling_agent::host::authority::{PEM_HINT, Subject, trusted_part};
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::types::Complaint;
 use starling_api::types::settings::DefaultsChange;
@@ -14,7 +15,6 @@ const LISTENERS: &str =
     "Listeners of all nodes (`off` closes one; a node's own flags override them)";
 const OUTGOING: &str =
     "Registries and proxy (`none` removes a value; a node's own settings override them)";
-const NONE: &str = "none";
 
 #[derive(Args, Debug)]
 pub(super) struct NodeArgs {
@@ -55,7 +55,7 @@ fn mirrors(text: &str) -> Result<(String, Vec<String>), &'static str> {
         text.split_once('=').ok_or("use REGISTRY=HOST, as in docker.io=mirror.lan:5000")?;
     Ok((
         registry.to_owned(),
-        hosts.split(',').filter(|host| *host != NONE).map(str::to_owned).collect(),
+        hosts.split(',').filter(|host| !is_none(host)).map(str::to_owned).collect(),
     ))
 }
 
@@ -63,17 +63,24 @@ fn unreadable(what: impl std::fmt::Display, error: impl ToString) -> Complaint {
     Complaint::new("bad_file", format!("cannot read {what}")).because(error)
 }
 
+/// The certificates of a file, without a private key that it may have too.
+pub(in crate::cli::cluster) fn read_authority(path: &Path) -> Result<String, Complaint> {
+    let text = runtime::input::read_text_file(path, FILE_BYTES_MAX)
+        .map_err(|error| unreadable(path.display(), error).hint(PEM_HINT))?;
+    trusted_part(&text)
+        .map_err(|error| Complaint { message: format!("cannot use {}", path.display()), ..error })
+}
+
+fn is_none(text: &str) -> bool {
+    ["none", "off"].contains(&text)
+}
+
 fn certificates(files: &[PathBuf]) -> Result<String, Complaint> {
-    let read = |path: &PathBuf| {
-        let hint = "give a PEM file; `openssl x509 -inform der -in FILE` converts a binary one";
-        let failed = |why: String| unreadable(path.display(), why).hint(hint);
-        let text = runtime::input::read_text_file(path, FILE_BYTES_MAX)
-            .map_err(|error| failed(error.to_string()))?;
-        // The file may have a private key too.
-        let public = starling_agent::host::authority::public_part(&text);
-        if public.is_empty() { Err(failed("it has no certificate".to_owned())) } else { Ok(public) }
-    };
-    files.iter().filter(|path| path.as_os_str() != NONE).map(read).collect()
+    files
+        .iter()
+        .filter(|path| !is_none(&path.to_string_lossy()))
+        .map(|path| read_authority(path))
+        .collect()
 }
 
 impl NodeArgs {
@@ -103,7 +110,7 @@ impl NodeArgs {
         for (registry, hosts) in self.registry_mirror {
             registry_mirrors.entry(registry).or_default().extend(hosts);
         }
-        let or_empty = |text: String| if text == NONE { String::new() } else { text };
+        let or_empty = |text: String| if is_none(&text) { String::new() } else { text };
         let change = DefaultsChange {
             listeners: listeners
                 .into_iter()
@@ -116,7 +123,7 @@ impl NodeArgs {
                 .transpose()?,
             registry_mirrors,
             plain_registries: (!self.plain_registry.is_empty())
-                .then(|| self.plain_registry.into_iter().filter(|host| host != NONE).collect()),
+                .then(|| self.plain_registry.into_iter().filter(|host| !is_none(host)).collect()),
             proxy: proxy.map(or_empty),
             no_proxy: self.no_proxy.map(or_empty),
         };
@@ -134,7 +141,7 @@ pub(super) fn rows(shown: DefaultsChange) -> impl Iterator<Item = (String, Strin
     let authorities = shown.registry_ca.unwrap_or_default();
     let authorities =
         authorities.split_inclusive("-----END CERTIFICATE-----\n").filter_map(|pem| {
-            let name = starling_agent::host::authority::Subject::of(pem).ok()?.name;
+            let name = Subject::of(pem).ok()?.name;
             Some(("registry-ca", format!("{name:?}")))
         });
     let others = [

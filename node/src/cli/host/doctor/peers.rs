@@ -23,6 +23,8 @@ use crate::client::Client;
 use crate::client::door::Door;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// For a node that is lost already.
+const LOST_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const REPEAT_EVERY: Duration = Duration::from_millis(500);
 
 /// The start of a QUIC packet of a reserved version, which a server answers (RFC 9000, section 6).
@@ -116,13 +118,14 @@ async fn test(door: &Door, me: &NodeView, peer: &NodeView, port: Port) -> Option
     let sockets = &port.sockets(peer) - &port.sockets(me);
     let name = format!("{}/{}", sockets.first()?.port(), port.protocol);
     let mut probes = FuturesUnordered::from_iter(sockets.iter().map(|socket| port.wait(*socket)));
+    let limit = if peer.state == "ready" { ANSWER_WITHIN } else { LOST_ANSWER_WITHIN };
     tokio::select! {
         _ = probes.next() => None,
         tunnel = wait_for_tunnel(door, &peer.name), if port == TUNNEL => {
             let untested = format!("{name} of {} is not tested until a container runs", peer.name);
             (tunnel == Tunnel::Idle).then(|| Finding::ok(NAME, untested))
         }
-        () = sleep(ANSWER_WITHIN) => Some(Finding::fail(
+        () = sleep(limit) => Some(Finding::fail(
             NAME,
             format!("{} does not answer on {name}, which is for {}", peer.name, port.purpose),
             format!("allow {name} from {} to {} in their firewalls", me.name, peer.name),

@@ -128,7 +128,7 @@ pub(super) fn check(
     places: &Places,
 ) -> (Vec<Finding>, Vec<ClosedPort>) {
     let mut sockets = sockets(status, settings);
-    let found = match status {
+    let mut found = match status {
         // Only other hosts can tell whether they reach it there.
         Some(status) => {
             let all = [&status.addresses[..], &status.operator_addresses].concat();
@@ -141,8 +141,20 @@ pub(super) fn check(
             taken(&Vec::from_iter(own.copied()), bind)
         }
     };
-    let open = status.iter().flat_map(|status| status.listeners.values());
-    sockets.extend(open.chain(planned).map(|socket| (Audience::Clients, Protocol::Tcp, *socket)));
+    let mut listeners =
+        Vec::from_iter(status.iter().flat_map(|own| own.listeners.values()).copied());
+    for socket in planned.iter().filter(|own| !listeners.contains(own)).collect::<Vec<_>>() {
+        match bind(Protocol::Tcp, *socket) {
+            Ok(()) => listeners.push(*socket),
+            // Opening it in the firewall would expose another program.
+            Err(error) => found.push(Finding::warn(
+                "listeners",
+                format!("cannot listen on {socket}: {error}"),
+                "free the port, or give this node another address for that listener",
+            )),
+        }
+    }
+    sockets.extend(listeners.into_iter().map(|socket| (Audience::Clients, Protocol::Tcp, socket)));
     sockets.retain(|(.., socket)| !socket.ip().is_loopback());
     with_firewall(found, &sockets)
 }

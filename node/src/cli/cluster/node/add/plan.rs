@@ -174,7 +174,7 @@ impl Policy {
                     .map(|text| format!("{text}. {manager} printed:\n{}", last_errors(&ran))),
             );
         }
-        warnings.iter().for_each(|text| host.warn(text));
+        warnings.iter().flat_map(|text| text.lines()).for_each(|line| host.warn(line));
         for command in &host.plan.openings {
             let ran = host.run(command).await?;
             if !ran.status.success() {
