@@ -239,7 +239,7 @@ pub(crate) async fn learn_members(client: &mut Client) -> Result<(), Failed> {
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     let (current, learned) =
-        (peer.remote.get().map(|remote| remote.address.clone()), ranked.iter());
+        (peer.remote.get().map(|remote| remote.socket().to_string()), ranked.iter());
     let mut addresses = Vec::new();
     for address in current
         .into_iter()

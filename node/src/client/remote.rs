@@ -33,7 +33,6 @@ pub(crate) struct Remote {
     /// Keeps the socket.
     _endpoint: quinn::Endpoint,
     connection: quinn::Connection,
-    pub(super) address: String,
 }
 
 impl Remote {
@@ -76,6 +75,10 @@ impl Remote {
             Reply::Refused(refusal) => Err(refused(peer, refusal)),
             Reply::Removed { proof } => Err(removed(peer, &proof)),
         }
+    }
+
+    pub(super) fn socket(&self) -> SocketAddr {
+        self.connection.remote_address()
     }
 
     /// Opens one HTTP connection.
@@ -179,7 +182,7 @@ async fn talk(
                 .because("it received this operator's identity and grant, but no secret or request")
                 .hint("check the address"));
         }
-        Ok((Remote { _endpoint: endpoint, connection, address: peer.to_owned() }, reply))
+        Ok((Remote { _endpoint: endpoint, connection }, reply))
     })
     .await
     .map_err(late)?

@@ -24,12 +24,16 @@ fn too_old(output: &str) -> Option<&str> {
     ((numbers.next()??, numbers.next()??) < RESTIC_MIN).then_some(version)
 }
 
-/// The version of the installed restic, if that is too old.
-pub async fn old_restic() -> Option<String> {
+/// What is wrong with the installed restic, as in "has ...".
+pub async fn restic_defect() -> Option<String> {
     let mut command = tokio::process::Command::new("restic");
     let output = command.arg("version").stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(ANSWER_WITHIN, output).await.ok()?.ok()?;
-    too_old(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned)
+    match tokio::time::timeout(ANSWER_WITHIN, output).await.ok()? {
+        Ok(output) if output.status.success() => too_old(&String::from_utf8_lossy(&output.stdout))
+            .map(|version| format!("restic {version}, which is too old for backups")),
+        Ok(output) => Some(format!("a restic that does not run ({})", output.status)),
+        Err(error) => Some(format!("a restic that does not start ({error})")),
+    }
 }
 
 #[cfg(test)]

@@ -239,8 +239,8 @@ pub async fn run(
     if !status.success() {
         let hint = match builder {
             Builder::Buildah => {
-                "see its output above. Buildah lacks some of BuildKit's Dockerfile features; for \
-                 those, run a Docker or BuildKit daemon and use `--builder docker` or `--builder buildkit`"
+                "see its output above. If it could not pull a base image, run `starling pull IMAGE` \
+                 first. If it refused a feature of the Dockerfile, run a Docker or BuildKit daemon and use `--builder docker` or `--builder buildkit`"
             }
             Builder::Docker | Builder::BuildKit => {
                 "see its output above; --builder selects another builder"

@@ -51,12 +51,9 @@ fn lack(what: &str, fix: &str) -> Lack {
     Lack { what: short(what), fix: fix.to_owned() }
 }
 
-/// Remembers the version of restic until its file changes.
+/// The file that has passed its check, and the time of its last change.
 #[derive(Default)]
-struct Restic {
-    file: Option<(PathBuf, Option<SystemTime>)>,
-    old_version: Option<String>,
-}
+struct Restic(Option<(PathBuf, Option<SystemTime>)>);
 
 impl Restic {
     async fn lack(&mut self) -> Option<Lack> {
@@ -68,11 +65,13 @@ impl Restic {
         };
         let modified = path.metadata().and_then(|own| own.modified()).ok();
         let file = Some((path, modified));
-        if self.file != file {
-            (self.file, self.old_version) = (file, programs::old_restic().await);
+        if self.0 != file
+            && let Some(defect) = programs::restic_defect().await
+        {
+            return Some(lack(&format!("has {defect}"), RESTIC_FIX));
         }
-        let version = self.old_version.as_ref()?;
-        Some(lack(&format!("has restic {version}, which is too old for backups"), RESTIC_FIX))
+        self.0 = file;
+        None
     }
 }
 

@@ -83,8 +83,8 @@ async fn backups() -> Finding {
             "restic is not installed; install it before `starling backup configure`",
         );
     }
-    match programs::old_restic().await {
-        Some(version) => Finding::warn(NAME, format!("restic {version} is too old"), RESTIC_FIX),
+    match programs::restic_defect().await {
+        Some(defect) => Finding::warn(NAME, format!("this host has {defect}"), RESTIC_FIX),
         None => Finding::ok(NAME, "restic is installed"),
     }
 }

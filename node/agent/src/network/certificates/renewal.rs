@@ -200,7 +200,7 @@ impl Survey {
             None => "remove that cause".to_owned(),
         };
         let hint = format!(
-            "{step}. It is ordered again by {}, or now with `starling network retry`",
+            "{step}. It is ordered again by {}, or sooner with `starling network retry`, as far as the CA's limits allow",
             timestamp(next)
         );
         let condition = Condition::new(Code::CertificateMissing, host, cause.clone(), hint);

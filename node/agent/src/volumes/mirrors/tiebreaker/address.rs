@@ -39,7 +39,7 @@ pub(super) fn of(repository: &Repository, proxies: Proxies) -> Result<Address, C
             key: repository.ssh_key.clone().map(Secret),
             known_hosts: repository.ssh_known_hosts.clone(),
         })),
-        Backend::S3 => bucket(repository, proxies).map(Address::S3),
+        Backend::S3 => bucket(repository, proxies).map(|own| Address::S3(own.into())),
     }
 }
 

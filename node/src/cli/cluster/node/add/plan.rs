@@ -129,6 +129,9 @@ impl Policy {
             Complaint::new("checks_failed", "the host has obstacles, and was not changed");
         let mut warnings = report.texts(State::Warn);
         failed.why = report.texts(State::Fail);
+        if report.findings.iter().any(|own| own.name == ports::NAME && own.state == State::Fail) {
+            failed.why.push("to use other ports, end this command with `-- --listen 0.0.0.0:PORT`, instead of running `starling up`".to_owned());
+        }
         if !closed.is_empty() {
             let names = BTreeSet::from_iter(closed.iter().map(|own| own.port.as_str()));
             let fixes = BTreeSet::from_iter(closed.iter().map(|own| own.fix.as_str()));

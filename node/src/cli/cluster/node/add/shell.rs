@@ -67,7 +67,7 @@ impl Shell {
         let (mut shell, mut prompts) = (Self { ssh, sudo: Sudo::Unneeded, local_end: None }, 0..3);
         let refused = |why: String| {
             Complaint::new("sudo_refused", "cannot become root").because(why).hint(
-                "log in as root, or allow this user to use sudo without `requiretty`; a password is asked for only on a terminal",
+                "log in as root, or install sudo and allow this user to use it without `requiretty`; a password is asked for only on a terminal",
             )
         };
         loop {
