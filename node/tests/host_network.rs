@@ -148,7 +148,7 @@ impl Machine {
 
     fn open_ports_as_doctor_advises(&self) {
         let fixes = self.fixes("ports");
-        assert_eq!(fixes.len(), 3, "two member ports and the operator port: {fixes:?}");
+        assert_eq!(fixes.len(), 5, "those of members, operators, tunnel and mirror: {fixes:?}");
         self.sh(&fixes.join("\n"));
         assert_eq!(self.fixes("ports"), Vec::<String>::new());
         self.join_and_log_in();
