@@ -20,9 +20,7 @@ const PATH: &str = "/v1/settings";
 
 pub(crate) const ABOUT: &str = "Examples:\n  \
     starling cluster settings\n  \
-    starling cluster configure --lost-after 20s\n  \
     starling cluster configure --http-listen 0.0.0.0 --registry-ca lan.pem\n  \
-    starling cluster ca > ca.pem\n  \
     starling cluster tiebreaker set sftp:starling@nas:/srv/starling";
 
 #[derive(Debug, Subcommand)]
