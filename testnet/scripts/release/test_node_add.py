@@ -27,6 +27,7 @@ def firewall(host, rule):
     return fault(host, f"nft '{table}'", "nft delete table inet test")
 
 
+@pytest.mark.breadth
 def test_each_failure_is_reported_and_the_repeat_succeeds(starling):
     release = debug_release(starling)
     with bare_hosts(starling, 2) as (laptop, (first, second)):
