@@ -17,7 +17,7 @@ def test_shop(cluster: Cluster) -> None:
     # A debug binary sends 300 MB slowly, so only built layers and shipped files travel.
     for host in cluster.hosts:
         host.cli("image", "load", "-i", shop_images())
-    project = new_project(cluster, "shop")
+    project = new_project(cluster, "example/shop")
     project.files.rmdir()
     copy_shop(project.files.parent)
 
