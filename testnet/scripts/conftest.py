@@ -94,12 +94,15 @@ def pytest_runtest_makereport(
 def pytest_runtest_teardown(
     item: pytest.Item, nextitem: pytest.Item | None
 ) -> Generator[None, None, None]:
-    """Leave the cluster's namespaces before a test that may need the machine's network."""
+    """End the cluster with its file, and before a test that may need the machine's network.
+
+    A worker gets its files in any order, and a reset leaves projects, images, secrets and settings.
+    """
     try:
         yield
     finally:
-        same_suite = nextitem and nextitem.path.parent == item.path.parent
-        reused = same_suite and "cluster" in getattr(nextitem, "fixturenames", ())
+        same_file = nextitem and nextitem.path == item.path
+        reused = same_file and "cluster" in getattr(nextitem, "fixturenames", ())
         if not reused and SHARED in item.config.stash:
             item.config.stash[SHARED].close()
         item.user_properties.append(("client_starts", item.config.stash[STARTS].take()))
@@ -142,7 +145,7 @@ def cluster_setup() -> Setup:
 def cluster(
     request: pytest.FixtureRequest, cluster_setup: Setup, _shared: SharedCluster
 ) -> Iterator[Cluster]:
-    """A cluster that is reset for the next test, or replaced if this test fails."""
+    """A cluster that is reset for the file's next test, or replaced if this test fails."""
     item = request.node
     fresh = item.get_closest_marker("fresh_cluster")
     if fresh:
