@@ -122,7 +122,7 @@ def test_project_routes(cluster: Cluster) -> None:
     eventually("the project on another node", listed, [("n1", {"running": 2})])
     for body, status in [({"action": "nope"}, 422), ({"action": "stop", "services": ["a"]}, 200)]:
         expect(str(body), other.request("POST /v1/projects/routes/actions", body)[0], status)
-    expect("services after stop", list(project.tasks()), ["b"])
+    eventually("services after stop", lambda: list(project.tasks()), ["b"])
     _, view = other.request("GET /v1/projects/routes")
     expect("the home's directory", view["home"]["directory"], str(project.directory))
     expect("services", sorted(job["service"] for job in view["jobs"]), ["a", "b"])

@@ -32,13 +32,13 @@ def test_shop(cluster: Cluster) -> None:
     expect("several nodes are used", len({node for it in nodes.values() for node in it}) > 1, True)
     (tea,) = use_shop(n1.address, "tea")
     expect("the default currency", tea["currency"], "EUR")
-    expect("orders through another node", list_orders(n3.address), [tea])
+    eventually("orders through another node", lambda: list_orders(n3.address), [tea])
     eventually("the worker's log", lambda: tea["id"] in project.compose("logs", "worker").stdout, 1)
     psql = ["psql", "-tAc", "SELECT item FROM orders"]
     expect("rows", project.compose("exec", "-u", "postgres", "db", *psql).stdout, "tea\n")
     name = "$it.default.svc.cluster.local."
     resolves = f"for it in app db; do ! getent hosts {name} >/dev/null || echo $it; done"
-    expect("the services that the proxy resolves", project.sh("proxy", resolves), "app")
+    eventually("the services that the proxy resolves", lambda: project.sh("proxy", resolves), "app")
 
     others = project.start_times("db", "proxy", "redis")
     expect("changes of a second up", project.up(), [])

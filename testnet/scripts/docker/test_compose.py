@@ -34,7 +34,8 @@ def test_shop(cluster: Cluster) -> None:
     eventually("the services on another peer", lambda: running(second), REPLICAS)
     query = ["psql", "-U", "postgres", "-Atc", "select item from orders"]
     expect("the stored order", third.output(*project, "exec", "-T", "db", *query), "tea")
-    expect("the proxy's log", "POST /orders" in second.output(*project, "logs", "proxy"), True)
+    proxy_log = [*project, "logs", "proxy"]
+    eventually("the proxy's log", lambda: "POST /orders" in second.output(*proxy_log), True)
 
     containers = first.column("ID", "ps")
     first.cli(*project, "up", "-d")

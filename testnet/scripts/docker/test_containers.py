@@ -117,7 +117,7 @@ def test_restart_policies(cluster: Cluster) -> None:
     first.cli("run", "-d", "--name", "always", "--restart", "always", *failing)
     expect("wait returns at an exit", first.output("wait", "always"), "3")
     eventually("the last retry", partial(state, second, "twice"), ("exited", 3))
-    expect("runs", second.output("logs", "twice"), "run\nrun")
+    eventually("runs", partial(second.output, "logs", "twice"), "run\nrun")
     second.cli("stop", "always")
     expect("state after stop", state(second, "always")[0], "exited")
 

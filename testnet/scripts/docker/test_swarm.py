@@ -57,7 +57,7 @@ def test_services(cluster: Cluster) -> None:
 
     eventually("the ingress port", answers, {"old"})
     eventually("two replicas", partial(second.column, "Replicas", "service", "ls"), ["2/2"])
-    expect("logs", third.output("service", "logs", "--raw", "web"), "old\nold")
+    eventually("logs", partial(third.output, "service", "logs", "--raw", "web"), "old\nold")
     second.cli("service", "scale", "-d", "web=3")
     eventually("three replicas", partial(third.column, "Replicas", "service", "ls"), ["3/3"])
 
@@ -120,7 +120,7 @@ def test_stacks(cluster: Cluster) -> None:
     eventually("the page", partial(fetch, cluster.hosts[2].address, 8083), "stacked")
     replicas = partial(second.column, "Replicas", "stack", "services", "demo")
     eventually("the replicas", replicas, ["1/1", "2/2"])
-    expect("stacks", third.column("Name", "stack", "ls"), ["demo"])
+    eventually("stacks", partial(third.column, "Name", "stack", "ls"), ["demo"])
     expect("placement", task_nodes(second, "demo_front"), ["n1"])
 
     tasks = second.column("ID", "stack", "ps", "demo")

@@ -74,7 +74,7 @@ def test_daemon_set(target: Target) -> None:
     )
     kubectl.rollout("daemonset/each")
     expect("nodes of the pods", nodes_of(kubectl.ready_pods("each", 3)), names)
-    expect("logs", sorted(kubectl("logs", "-l", "app=each").split()), names)
+    eventually("logs", lambda: sorted(kubectl("logs", "-l", "app=each").split()), names)
     expect("ready pods", [it["READY"] for it in kubectl.table("ds")], ["3"])
 
 

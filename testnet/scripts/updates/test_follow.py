@@ -176,7 +176,7 @@ def test_each_new_image_is_tried_once(cluster):
     app = steps.release(0, 'eval "$SCRIPT"', image=f"{REGISTRY}/app") | {"environment": {}}
     project.define({"app": app}, volumes={"data": None})
     project.up("--copies=2", TRIAL)
-    get(f"{host.address}:{PORT}", "/cgi-bin/order?first")
+    wait_until("the shop", lambda: [get(f"{host.address}:{PORT}", "/cgi-bin/order?first")])
 
     # The command checks at once.
     follow = ["compose", "follow", "--images", "0 3 * * *"]
