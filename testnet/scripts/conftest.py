@@ -15,6 +15,9 @@ from .common.checks import executable
 from .gate.clients import ClientStarts
 from .gate.shards import SHARDS, shard_of
 
+# They have the longest files. If one started last, the other workers would be idle for minutes.
+FIRST_SUITES = {"replication", "survive", "updates"}
+
 CLUSTER = pytest.StashKey[Cluster]()
 PASSED = pytest.StashKey[bool]()
 STARTS = pytest.StashKey[ClientStarts]()
@@ -74,8 +77,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if shard := config.getoption("shard"):
         selected = [item for item in selected if shard_of(item) in (None, shard)]
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
-    # It has the longest files. If one started last, the other workers would be idle for minutes.
-    items[:] = sorted(selected, key=lambda item: item.path.parent.name != "replication")
+    items[:] = sorted(selected, key=lambda item: item.path.parent.name not in FIRST_SUITES)
 
 
 @pytest.hookimpl(wrapper=True)
