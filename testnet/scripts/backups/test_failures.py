@@ -8,13 +8,13 @@ from ..data.steps import isolated, on
 from ..volumes.steps import BUSYBOX, RUN, TIMEOUT, daemon, expect_error
 from ..volumes.tree import MIB
 from .machines import restic_replaced
-from .repositories import initialized, path_repository
+from .repositories import initialized, path_repository, quick_repository
 from .steps import back_up, backup_ids, configure, expect_warning, new_volume, restore_copy
 
 
 def test_missing_restic(cluster):
     n1, n2 = cluster.hosts
-    repository = path_repository(n1)
+    repository = quick_repository(n1)
     with restic_replaced(n1, None):
         command = ["backup", "configure", repository.url, *repository.access, "--json"]
         error = error_of(n1.cli(*command, check=False))

@@ -9,7 +9,6 @@ from ..cluster import DOCKER_SOCKET, Cluster
 from ..common import expect, run, wait_until
 from ..common.hosts import partitioned
 from ..volumes.steps import archives
-from .shop import shop_images
 from .steps import (
     CLIENTS,
     Project,
@@ -86,11 +85,11 @@ def test_volumes_follow_every_client(cluster: Cluster, clients: str) -> None:
 
 
 def test_postgres_keeps_its_rows(cluster: Cluster) -> None:
-    cluster.first.cli("image", "load", "-i", shop_images())
+    image = cluster.first.load("postgres")
     project = home_project(cluster, "ledger")
     check = {"test": "pg_isready -h 127.0.0.1", "interval": "200ms", "retries": 300}
     db = {
-        "image": "postgres:15",
+        "image": image,
         "restart": "unless-stopped",
         "environment": {"POSTGRES_PASSWORD": "test"},
         "volumes": ["./data:/var/lib/postgresql/data"],
@@ -109,6 +108,7 @@ def test_postgres_keeps_its_rows(cluster: Cluster) -> None:
     assert (project.files / "data/PG_VERSION").exists()
 
 
+@pytest.mark.breadth
 def test_project_routes(cluster: Cluster) -> None:
     project, other = (new_project(cluster, "routes", host) for host in cluster.hosts[:2])
     project.define({"a": service(restart="always"), "b": service()})
@@ -167,6 +167,7 @@ def test_scaling_down_leaves_the_first_replica(cluster: Cluster) -> None:
     expect("replicas", len(project.nodes()["a"]), 1)
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("client", CLIENTS)
 def test_cordoned_home_keeps_its_service(cluster: Cluster, client: str) -> None:
     project = new_project(cluster, f"cordon-{client}")
@@ -180,6 +181,7 @@ def test_cordoned_home_keeps_its_service(cluster: Cluster, client: str) -> None:
         cluster.first.cli("node", "uncordon", "n1")
 
 
+@pytest.mark.breadth
 def test_cancelled_stop_after_refused_create(cluster: Cluster) -> None:
     """Replays what Docker Compose sometimes sends before it cancels a failed `up`."""
     project = new_project(cluster, "cancelled")
@@ -201,6 +203,7 @@ def test_cancelled_stop_after_refused_create(cluster: Cluster) -> None:
     expect("stop by a client that waits", post(f"{container}/stop"), "204")
 
 
+@pytest.mark.breadth
 def test_up_fails_while_paused(cluster: Cluster) -> None:
     project = new_project(cluster, "held")
     project.define({"a": service(restart="always")})
@@ -307,6 +310,7 @@ def test_absolute_path_inside_another_checkout_stays(cluster: Cluster, client: s
     eventually("the rows", lambda: home.sh("db", "cat /data/rows"), "kept")
 
 
+@pytest.mark.breadth
 def test_start_refuses_a_port_that_was_taken_meanwhile(cluster: Cluster) -> None:
     first, second = new_project(cluster, "first"), new_project(cluster, "second")
     for project in (first, second):

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from ..backups.cheap_key import replace_key
 from ..backups.machines import destroy
 from ..backups.repositories import S3_KEY_ID, S3_SECRET, install_rclone, s3_repository
 from ..backups.steps import SETUP, wait_for_copies
@@ -39,7 +40,7 @@ def redis_archive():
 
 
 def install():
-    apt_install("curl", "redis-tools", "restic")
+    apt_install("curl", "openssl", "redis-tools", "restic")
     install_rclone()
     redis_archive()
 
@@ -114,13 +115,18 @@ def add_wiki(host):
 
 @pytest.mark.fresh_cluster
 def test_getting_started_and_recovery(cluster):
-    cluster.cleanup.enter_context(s3_repository(cluster.scratch))
+    bucket = cluster.cleanup.enter_context(s3_repository(cluster.scratch))
     receiver = cluster.cleanup.enter_context(recorder())
     site = Site(cluster, {**CREDENTIALS, "ALERT_URL": receiver.origin + ALERTS})
     get_started(cluster, site)
 
     def file(name, path):
         return site[name].path(site[name].home / path)
+
+    # The server caches its listings, so it must restart to see the quick key.
+    bucket.server.stop()
+    replace_key(bucket.files, file("h1", "backup-password").read_text().strip())
+    bucket.server.start()
 
     page = Page(site, "recovery.md")
     add_wiki(site["h1"])

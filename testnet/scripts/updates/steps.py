@@ -79,7 +79,7 @@ def wait_for_revision(host: Host, project: Project, number: int) -> list[Json]:
     """Wait until this revision is the current one, and is no longer being applied."""
 
     def settled() -> list[Json]:
-        items = revisions(host, project)
+        items = host.listed(f"projects/{project.name}/revisions")
         expect("the last revision", [item["number"] for item in items[-1:]], [number])
         expect("it is being applied", items[-1]["state"] == "applying", False)
         return items
@@ -99,13 +99,16 @@ class Orders:
 
 @contextmanager
 def ordering(
-    addresses: Sequence[str], path: str = "/cgi-bin/order", patience: float = 200
+    addresses: Sequence[str],
+    path: str = "/cgi-bin/order",
+    patience: float = 200,
+    pause: float = 0.05,
 ) -> Iterator[Orders]:
     """Run a client for each address during the block. None repeats a request."""
     orders, numbers, stop = Orders(), itertools.count(), threading.Event()
 
     def order(address: str) -> None:
-        while not stop.wait(0.05):
+        while not stop.wait(pause):
             number = str(next(numbers))
             try:
                 get(address, f"{path}?{number}", patience)
@@ -126,7 +129,7 @@ def ordering(
 
 def install() -> None:
     projects.install()
-    apt_install("openssh-client", "openssh-server", "restic", *REGISTRY_PACKAGES)
+    apt_install("openssh-client", "openssh-server", "openssl", "restic", *REGISTRY_PACKAGES)
 
 
 SETUP = replace(projects.SETUP, install=install)

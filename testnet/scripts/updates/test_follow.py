@@ -104,8 +104,10 @@ def migration(after, operations):
 @pytest.mark.fresh_cluster
 def test_django_gets_a_good_commit_a_destructive_one_and_its_fix(cluster):
     host, project = cluster.first, home_project(cluster, "django")
-    for name in ("django", "postgres"):
-        host.load(name)
+    # A debug build needs over a minute to send these images to a standby.
+    for own in cluster.hosts:
+        for name in ("django", "postgres"):
+            own.load(name)
     repository = cluster.cleanup.enter_context(git_server(cluster.scratch / "git"))
     alerts = cluster.cleanup.enter_context(recorder())
     host.cli("alert", "add", f"{alerts.origin}/hook")
@@ -123,7 +125,8 @@ def test_django_gets_a_good_commit_a_destructive_one_and_its_fix(cluster):
     project.compose(*follow, *repository.login, "--copies=2")
 
     addresses = [f"{own.address}:{PORT}" for own in cluster.hosts]
-    with ordering(addresses, "/order") as orders:
+    # Each order starts a database process, so the default rate would need a core.
+    with ordering(addresses, "/order", pause=0.3) as orders:
         add = 'migrations.RunSQL("alter table shop_order add note text")'
         files = {
             "app/shop/urls.py": URLS % "good",
@@ -165,6 +168,7 @@ def test_django_gets_a_good_commit_a_destructive_one_and_its_fix(cluster):
     assert (len(revisions(host, project)), get(addresses[2], "/orders").split()[0]) == (5, "fix")
 
 
+@pytest.mark.breadth
 @pytest.mark.fresh_cluster
 def test_each_new_image_is_tried_once(cluster):
     host, project = cluster.first, home_project(cluster, "tags")

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ..backups.repositories import path_repository
+from ..backups.repositories import quick_repository
 from ..backups.steps import back_up, configure
 from ..common import wait_until
 from ..compose.steps import home_project, service
@@ -61,6 +61,7 @@ def test_bad_release_is_undone_with_its_data_and_files_while_clients_wait(cluste
     assert (state(other)[:2], project.sh("app", "cat /conf/mode")) == (["4", "4"], "new")
 
 
+@pytest.mark.breadth
 def test_health_checks_and_ports_decide_a_trial(cluster):
     project = open_shop(cluster, "watched")
     sick = {"test": ["CMD", "false"], "interval": "200ms", "retries": 2}
@@ -103,6 +104,7 @@ def test_other_tasks_cannot_reach_a_release_on_trial(cluster):
     assert set(neighbour.sh("client", "cat /tmp/acknowledged").split()) <= set(state(cluster.first))
 
 
+@pytest.mark.breadth
 def test_up_without_the_guard_reports_a_crash_and_data_needs_copies(cluster):
     project = home_project(cluster, "plain")
     define(project, 1)
@@ -119,7 +121,7 @@ def test_commands_during_a_trial_keep_neither_the_release_nor_its_data(cluster):
     home, project = cluster.first, open_shop(cluster, "busy")
     volume = project_volume(cluster, project)
     spare = volume.wait_healthy().spare
-    configure(home, path_repository(home))
+    configure(home, quick_repository(home))
     define(project, 2, "rm /data/orders; sync -f /data; httpd")
     with ThreadPoolExecutor() as pool:
         error = pool.submit(project.error, "compose", "up", "-d", "--trial=10m")
