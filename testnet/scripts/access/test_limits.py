@@ -203,9 +203,8 @@ def oversized_tasks(number: int, command: str | Json = "true") -> list[Json]:
     return [task(f"t{index}", command, resources=resources(1000)) for index in range(number)]
 
 
-@pytest.mark.parametrize(
-    "encoding", ["json", pytest.param("x-protobuf", marks=pytest.mark.breadth)]
-)
+@pytest.mark.breadth
+@pytest.mark.parametrize("encoding", ["json", "x-protobuf"])
 def test_most_tasks_in_one_call(lab: Lab, encoding: str) -> None:
     framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
     tasks = [*oversized_tasks(TASKS_MAX - 1), task("last", "true")]

@@ -70,6 +70,7 @@ def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
     expect("in the end", log(), cycle * 4)
 
 
+@pytest.mark.breadth
 def test_the_log_driver_none_keeps_no_output(cluster: Cluster) -> None:
     project = new_project(cluster, "unlogged")
     quiet = service("echo hidden-$((6 * 7))", logging={"driver": "none"})

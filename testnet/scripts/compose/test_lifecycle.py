@@ -99,7 +99,7 @@ def test_cp_port_logs_and_run(cluster: Cluster) -> None:
     eventually("the page of run", lambda: http_get(n1.address, 8031), "copied")
 
 
-@pytest.mark.parametrize("image", ["busybox", "stateful"])
+@pytest.mark.parametrize("image", ["busybox", pytest.param("stateful", marks=pytest.mark.breadth)])
 def test_writable_layer(cluster: Cluster, image: str) -> None:
     project = new_project(cluster, f"layer-{image}")
     names = ("always", "no")

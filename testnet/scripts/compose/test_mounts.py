@@ -172,6 +172,7 @@ def test_owners_and_modes_of_secrets(cluster: Cluster) -> None:
         expect(name, project.sh(name, script).split(), ["1000:50:640", "7:8:400", "tool", "key"])
 
 
+@pytest.mark.breadth
 def test_large_files_arrive_whole_or_are_refused(cluster: Cluster) -> None:
     project, limit = new_project(cluster, "large"), 500 << 10
     files = {"it": {"file": "value"}}

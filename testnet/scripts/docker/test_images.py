@@ -70,6 +70,7 @@ def test_pull_and_push(cluster: Cluster) -> None:
     cluster.configure_nodes("--plain-registry=none")
 
 
+@pytest.mark.breadth
 def test_mirror_and_authority_of_the_cluster(cluster: Cluster) -> None:
     """The name upstream.test does not resolve, so only a mirror can serve its images."""
     _, second, third = clients(cluster)

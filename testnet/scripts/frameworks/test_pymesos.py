@@ -4,6 +4,8 @@ import json
 import shlex
 from base64 import b64decode
 
+import pytest
+
 from ..common import expect, run, wait_until
 from ..common.hosts import wait_for_members
 from .framework import Pymesos
@@ -105,6 +107,7 @@ def test_executor_shutdown(mesos: Mesos) -> None:
     framework.whole_offer(node)
 
 
+@pytest.mark.breadth
 def test_executor_exit(mesos: Mesos) -> None:
     framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[0]
     framework.launch(node, executor_task(mesos, "first"))

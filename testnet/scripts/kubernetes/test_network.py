@@ -3,6 +3,8 @@
 import json
 from dataclasses import replace
 
+import pytest
+
 from ..access.front_ends import ingress
 from ..common import run
 from ..frameworks.wire import Json
@@ -148,6 +150,7 @@ def test_other_namespace(target: Target) -> None:
     other("delete", "pod/client", "--wait=false")
 
 
+@pytest.mark.breadth
 def test_service_members(target: Target) -> None:
     kubectl = target.kubectl
     unready = {"ports": [HTTP], "readinessProbe": {"tcpSocket": {"port": 1}}}

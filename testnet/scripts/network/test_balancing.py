@@ -150,6 +150,7 @@ def test_update_on_one_node(cluster: Cluster) -> None:
     expect("version", json.loads(run(*CURL, url).stdout)["version"], "2")
 
 
+@pytest.mark.breadth
 def test_udp_flow_moves(cluster: Cluster) -> None:
     """A flow never closes, so it must be moved when its replica leaves the pool."""
     port = f"published=5001,target={UDP_PORT},protocol=udp,mode=ingress"

@@ -114,6 +114,7 @@ def test_link_loss_and_partitions(cluster, holder):
         wait_until_served_by(connected)
 
 
+@pytest.mark.breadth
 def test_listeners_answer_on_it(cluster, holder):
     holder.cli("up", "--http-listen", "0.0.0.0", "--marathon-listen", "0.0.0.0:8180")
     try:
@@ -135,6 +136,7 @@ def test_drain_hands_over(cluster, holder):
         holder.cli("node", "uncordon", holder.name)
 
 
+@pytest.mark.breadth
 def test_addresses_of_others(cluster, holder):
     n1, n2, n3 = cluster.hosts
     add = ("network", "address", "add")

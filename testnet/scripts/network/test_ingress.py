@@ -273,6 +273,7 @@ def test_certificate_by_acme(cluster: Cluster) -> None:
         expect("job", json.loads(wait_until("a certificate", request, TIMEOUT))["job"], "later")
 
 
+@pytest.mark.breadth
 def test_acme_waits_for_a_name_to_be_repaired(cluster: Cluster) -> None:
     n1, n2, _ = cluster.hosts
     name = "repaired.test"

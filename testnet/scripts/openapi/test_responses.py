@@ -134,6 +134,7 @@ def cluster_setup():
     return Setup(hosts=[Host], install=install)
 
 
+@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_responses_match_the_document(cluster, seed, size):
     agent = cluster.first

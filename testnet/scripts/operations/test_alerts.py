@@ -248,6 +248,7 @@ def test_each_format_gets_one_alert_for_a_flapping_task(cluster, server):
         wait_for_no_problem(other, "refused")
 
 
+@pytest.mark.breadth
 def test_alerts_and_pulls_use_the_clusters_proxy(cluster):
     n1, n2, n3 = cluster.hosts
     with (

@@ -138,6 +138,7 @@ def listener_probe(cluster):
     return lambda port, path: {host.name for host in cluster.hosts if serves(host, port, path)}
 
 
+@pytest.mark.breadth
 def test_listeners_follow_the_cluster_unless_a_node_overrides_them(cluster):
     _, n2, n3 = cluster.hosts
     # This drops the --http-listen that each host of the suite has.

@@ -49,6 +49,7 @@ def test_events_survive_a_killed_agent_and_a_power_cut(cluster):
     assert numbers == sorted(set(numbers))
 
 
+@pytest.mark.breadth
 def test_crash_loop_keeps_its_first_and_latest_failures(cluster):
     n1, n2, _ = cluster.hosts
     start_service(cluster, "app", *on(n2), "-v", "state:/data", on_start=FAILS_FIVE_TIMES.strip())

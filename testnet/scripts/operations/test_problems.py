@@ -139,6 +139,7 @@ def job_samples(host, name, job):
     return {labels.get("kind"): value for labels, value in samples if labels["starling_job"] == job}
 
 
+@pytest.mark.breadth
 def test_members_without_a_usable_restic(cluster):
     n1, project = cluster.first, new_project(cluster, "shop")
     project.define({"db": service(volumes=["rows:/data"])}, volumes={"rows": None})

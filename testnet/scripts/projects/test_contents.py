@@ -1,5 +1,7 @@
 """What the project's volume keeps, and what each service sees of it."""
 
+import pytest
+
 from ..common import run
 from ..compose.steps import eventually, home_project, names_of, service
 from .steps import append, contents, project_volume, running
@@ -91,6 +93,7 @@ def test_a_service_sees_only_its_own_mounts(cluster):
     assert project.sh("inner", "ls -A /mnt") == "edit"
 
 
+@pytest.mark.breadth
 def test_the_cluster_default_gives_new_projects_an_elastic_volume(cluster):
     old, new = (home_project(cluster, name) for name in ("old", "new"))
     for project in (old, new):

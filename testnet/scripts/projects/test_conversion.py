@@ -3,6 +3,8 @@
 import os
 import subprocess
 
+import pytest
+
 from ..common import run, wait_until
 from ..compose.steps import cut_power, eventually, home_project, remote_project, service
 from .ballast import FILL, FINGERPRINT, cut_power_during_copy
@@ -92,6 +94,7 @@ def test_converting_back_keeps_the_checkout_in_place(cluster):
     assert list((project.files / ".git").iterdir()) == []
 
 
+@pytest.mark.breadth
 def test_a_taken_port_refuses_the_conversion_before_anything_stops(cluster):
     holder, project = (home_project(cluster, name) for name in ("holder", "latecomer"))
     holder.define({"app": service(ports=["8137:80"], restart="always")})

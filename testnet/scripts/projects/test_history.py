@@ -119,6 +119,7 @@ def test_an_unchanged_checkout_does_not_undo_another_source(cluster):
     assert desk.up() == ["app"]
 
 
+@pytest.mark.breadth
 def test_only_a_change_undoes_a_rollback(cluster):
     project = remote_project(cluster, "held")
     app = service(restart="always", volumes=["./conf:/conf:ro"])
@@ -154,6 +155,7 @@ def test_a_rollback_that_cannot_succeed_changes_nothing(cluster):
     assert (states(project), project.up()) == (["applied"] * 2, [])
 
 
+@pytest.mark.breadth
 def test_services_swap_their_ports_and_routes(cluster):
     project = home_project(cluster, "swapped")
     for first, second in ("ab", "ba"):
@@ -169,6 +171,7 @@ def test_services_swap_their_ports_and_routes(cluster):
     eventually("the earlier page", lambda: http_get(cluster.first.address, 8391), "a")
 
 
+@pytest.mark.breadth
 def test_a_rollback_from_a_new_clone_touches_only_what_differs(cluster):
     clones = [home_project(cluster, f"{number}/cloned") for number in range(4)]
     for clone, name in zip(clones, ("good", "bad", "bad", "bad"), strict=True):
@@ -184,6 +187,7 @@ def test_a_rollback_from_a_new_clone_touches_only_what_differs(cluster):
     assert clones[3].error("compose", "up", "-d")["code"] == "newer_revision"
 
 
+@pytest.mark.breadth
 def test_an_undone_rollout_counts_as_a_rollback(cluster):
     project = home_project(cluster, "undone")
     for name in ("old", "good", "bad"):
@@ -195,6 +199,7 @@ def test_an_undone_rollout_counts_as_a_rollback(cluster):
     assert version(project) == "old"
 
 
+@pytest.mark.breadth
 def test_equal_commands_at_once_make_one_revision(cluster):
     project = home_project(cluster, "twice")
     health = {"test": ["CMD", "true"], "interval": "1s"}
@@ -208,6 +213,7 @@ def test_equal_commands_at_once_make_one_revision(cluster):
     assert (states(project), job_names(cluster)) == (["applied"] * 2, ["twice-app", "twice-db"])
 
 
+@pytest.mark.breadth
 def test_a_service_keeps_its_job_and_its_log(cluster):
     project = home_project(cluster, "steady")
 

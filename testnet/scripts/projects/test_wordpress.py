@@ -7,7 +7,8 @@ import pytest
 from ..backups.machines import destroy, replace_hosts
 from ..backups.repositories import nas_repository
 from ..backups.steps import back_up, configure, restore_cluster
-from ..common import apt_install
+from ..cluster import start_cluster
+from ..common import Failure, apt_install
 from ..compose.steps import home_project
 from ..network.floating import ADDRESS, only_holder
 from .dockerd import containers, docker_compose, dockerd
@@ -22,13 +23,8 @@ def install():
     blog_images()
 
 
-@pytest.fixture
-def cluster_setup():
-    return replace(SETUP, install=install, prepare=lambda _: None)
-
-
-@pytest.mark.fresh_cluster
-def test_import_failover_and_restore(cluster):
+def import_fail_over_and_restore(cluster):
+    """Return the posts that were published on the way."""
     repository = nas_repository(cluster.scratch)
     cluster.first.cli("network", "address", "add", ADDRESS)
     # One fault hits both the project and the address.
@@ -65,7 +61,30 @@ def test_import_failover_and_restore(cluster):
     blog.expect_posts(posts)
     posts.append(blog.publish("Written after the restore"))
     volume.wait_healthy()
+    return posts
 
+
+@pytest.fixture(scope="module")
+def restored(starling):
+    setup = replace(SETUP, install=install, prepare=lambda _: None)
+    with start_cluster(starling, setup) as cluster:
+        cluster.disable_delays()
+        try:
+            posts = import_fail_over_and_restore(cluster)
+        except (AssertionError, Failure) as failure:
+            failure.add_note(cluster.describe())
+            raise
+        yield cluster, posts
+
+
+def test_import_failover_and_restore(restored):
+    _, posts = restored
+    Blog(ADDRESS).expect_posts(posts)
+
+
+@pytest.mark.breadth
+def test_export_to_docker(restored):
+    cluster, posts = restored
     project = home_project(cluster, "blog")
     project.write({"compose.yaml": COMPOSE_FILE})
     project.compose("-p", "blog", "down")

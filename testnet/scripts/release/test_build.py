@@ -48,6 +48,7 @@ UNFIT = {
 }
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize("fault", UNFIT)
 def test_unfit_binary_is_refused(tmp_path, fault):
     binaries, unfit = stubs("1.0.0"), tmp_path / "unfit"

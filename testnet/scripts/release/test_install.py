@@ -68,7 +68,10 @@ def with_hash(path):
 
 @pytest.mark.parametrize(
     ("options", "program", "payload"),
-    [([], PACKAGED, DEB), (["--prefix=/usr/local"], LOCAL, ARCHIVE)],
+    [
+        ([], PACKAGED, DEB),
+        pytest.param(["--prefix=/usr/local"], LOCAL, ARCHIVE, marks=pytest.mark.breadth),
+    ],
     ids=["package", "archive"],
 )
 def test_failed_upgrades_change_nothing(host, releases, options, program, payload):
@@ -92,6 +95,7 @@ def test_failed_upgrades_change_nothing(host, releases, options, program, payloa
     assert installed() == {program: NEW}
 
 
+@pytest.mark.breadth
 def test_release_for_other_hosts_is_refused(host, releases):
     text = MANIFEST.read_text()
     for old, new in [

@@ -9,7 +9,7 @@ from .sandbox import LOCAL, PACKAGED, sandbox
 
 @pytest.mark.parametrize(
     ("options", "program"),
-    [([], PACKAGED), (["--prefix", "/usr/local"], LOCAL)],
+    [([], PACKAGED), pytest.param(["--prefix", "/usr/local"], LOCAL, marks=pytest.mark.breadth)],
     ids=["package", "archive"],
 )
 def test_runs_a_job(starling, options, program):

@@ -64,6 +64,7 @@ def traced(cluster, calls):
     lines.extend(line for line in output.read_text().splitlines() if " = " in line)
 
 
+@pytest.mark.breadth
 def test_flushes_of_a_cron_run(cluster):
     host, runs = cluster.first, cluster.scratch / "runs"
     runs.touch()
@@ -77,6 +78,7 @@ def test_flushes_of_a_cron_run(cluster):
     assert CRON_RUNS <= len(flushes) <= (CRON_RUNS + 1) * FLUSHES_PER_RUN, flushes
 
 
+@pytest.mark.breadth
 def test_unchanged_interfaces_are_not_listed(cluster):
     host = cluster.first
     host.cli("run", "-d", "--name=web", "--stop-signal=KILL", "busybox", "sleep", "999")
@@ -97,6 +99,7 @@ def test_unchanged_interfaces_are_not_listed(cluster):
     assert any(audit == {"RTM_GETADDR"} for audit in audits)
 
 
+@pytest.mark.breadth
 def test_the_log_is_rotated(cluster):
     host = cluster.first
     log = host.path(host.data / "agent.log")

@@ -64,7 +64,13 @@ def test_quota_limits_the_number_and_size_of_volumes(cluster):
     n2.cli(*convert)
 
 
-@pytest.mark.parametrize(("volumes", "mebibytes"), [(2, 1024), (9, 128)], ids=["number", "size"])
+@pytest.mark.parametrize(
+    ("volumes", "mebibytes"),
+    [
+        pytest.param(2, 1024, id="number"),
+        pytest.param(9, 128, id="size", marks=pytest.mark.breadth),
+    ],
+)
 def test_quota_holds_for_simultaneous_requests(cluster, volumes, mebibytes):
     namespace = f"race{volumes}"
     _set_quota(cluster, namespace, volumes, mebibytes)

@@ -93,6 +93,7 @@ def test_a_foreign_file_that_fills_a_disk_causes_enospc(cluster, role):
     _expect_unharmed(app, roles, task)
 
 
+@pytest.mark.breadth
 def test_space_returns_while_a_task_retries_and_is_usable_without_the_agent(cluster):
     app = App(cluster, "retrying")
     primary = app.deploy().primary
@@ -109,6 +110,7 @@ def test_space_returns_while_a_task_retries_and_is_usable_without_the_agent(clus
     _wait_for_space(app, primary)
 
 
+@pytest.mark.breadth
 def test_a_conversion_keeps_sparse_files_sparse(cluster):
     app, home = App(cluster, "sparse"), cluster.first
     app.up()

@@ -3,6 +3,8 @@
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from ..common import run, wait_until
 from ..compose.steps import service
 from .steps import App
@@ -17,6 +19,7 @@ BLOCK_MIRROR_PORT = """table bridge no_mirror {{
 """
 
 
+@pytest.mark.breadth
 def test_primaries_and_replicas_spread(cluster):
     apps = [App(cluster, f"spread{number}") for number in range(6)]
     with ThreadPoolExecutor(3) as pool:
@@ -38,6 +41,7 @@ def test_primaries_and_replicas_spread(cluster):
         assert local.deploy().primary == cluster.first
 
 
+@pytest.mark.breadth
 def test_a_node_that_blocks_the_mirror_port_gets_no_copy(cluster):
     """The first project makes that node the least loaded."""
     blocked = App(cluster, "first").deploy().spare

@@ -3,6 +3,8 @@
 from base64 import b64decode
 from functools import partial
 
+import pytest
+
 from ...volumes.steps import eventually
 from ..framework import Pymesos, Raw
 from ..messages import encode, value
@@ -24,6 +26,7 @@ def test_backlog_of_updates_survives_a_failover(mesos):
     assert [int(b64decode(number)) for number in numbers] == list(range(100))
 
 
+@pytest.mark.breadth
 def test_executor_id_with_another_command(mesos):
     framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[1]
     framework.launch(node, executor_task(mesos, "old"))
@@ -34,6 +37,7 @@ def test_executor_id_with_another_command(mesos):
     framework.status("new", "TASK_ERROR", reason="REASON_TASK_INVALID")
 
 
+@pytest.mark.breadth
 def test_tasks_endpoint_has_the_final_update(mesos):
     framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[1]
     framework.launch(node, executor_task(mesos, "t"))

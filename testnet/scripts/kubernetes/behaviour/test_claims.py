@@ -38,6 +38,7 @@ def test_existing_volume_outlives_its_claim(target):
         kubectl("delete", "pvc", "--all")
 
 
+@pytest.mark.breadth
 def test_scaling_fails_if_a_claim_cannot_be_replicated(target):
     kubectl, data = target.kubectl, claim("data")
     data["spec"] |= {

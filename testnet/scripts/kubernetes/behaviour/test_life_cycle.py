@@ -128,6 +128,7 @@ def test_listed_pods_of_a_stateful_set(cluster, target, pods):
         assert finish(pods, moved, running=1)["db-0"].uid != moved.uid
 
 
+@pytest.mark.breadth
 def test_name_of_a_terminating_pod(target, pods):
     kubectl, solo = target.kubectl, bare_pod("solo", nodeName="n2")
     path = f"/api/v1/namespaces/{kubectl.namespace}/pods"

@@ -115,6 +115,7 @@ def test_sub_paths(target):
     assert kubectl.status("POST", pods, user("parent", "a/../.."))["code"] == 422
 
 
+@pytest.mark.breadth
 def test_containers_share_a_directory_in_memory(target):
     volumes = [{"name": "keys", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]
     container = mounts("keys")

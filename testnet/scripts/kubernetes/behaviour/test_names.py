@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import pytest
+
 from ...common.hosts import GATEWAY
 from ...network.lab import resolver
 from ..kubectl import READY, SERVE, eventually, manifest, template, workload
@@ -11,6 +13,7 @@ def alias(name, external_name):
     return manifest("Service", name, spec={"type": "ExternalName", "externalName": external_name})
 
 
+@pytest.mark.breadth
 def test_dns_names(target):
     kubectl, outside = target.kubectl, "192.0.2.77"
     domain = f"{kubectl.namespace}.svc.cluster.local"

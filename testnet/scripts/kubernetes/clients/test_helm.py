@@ -63,6 +63,7 @@ def test_default_chart(target, load_image, major):
     assert kubectl.names("secrets") == []
 
 
+@pytest.mark.breadth
 @pytest.mark.parametrize(("major", "driver"), [(3, "configmap"), (4, "secret")])
 def test_hooks(target, major, driver):
     kubectl, chart = target.kubectl, CHARTS / "hooks"
