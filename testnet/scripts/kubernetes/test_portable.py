@@ -95,7 +95,7 @@ def test_web_example(target: Target) -> None:
     pods = kubectl.ready_pods("web", 2)
     name = pods[0]["metadata"]["name"]
     expect("running tasks", len(target.nodes()), 2)
-    expect("log", kubectl("logs", "deployment/web"), "hello\n")
+    eventually("log", partial(kubectl, "logs", "deployment/web"), "hello\n")
     expect("deployments", [it["READY"] for it in kubectl.table("deploy")], ["2/2"])
     rows = [(it["READY"], it["STATUS"], it["RESTARTS"]) for it in kubectl.table("pods")]
     expect("pods", rows, [("1/1", "Running", "0")] * 2)
@@ -138,7 +138,7 @@ def test_rollout(target: Target) -> None:
         counts = [status.get(it) for it in ("updatedReplicas", "availableReplicas")]
         expect("updated and available replicas", counts, [replicas] * 2)
         pods = kubectl.ready_pods("app", replicas)
-        expect("logs", kubectl("logs", "-l", "app=app").split(), [version] * replicas)
+        eventually("logs", lambda: kubectl("logs", "-l", "app=app").split(), [version] * replicas)
         return pods
 
     apply("1")

@@ -64,7 +64,7 @@ def test_plain_port_outlasts_a_conflict(cluster):
     for host, job in ((n1, "everywhere"), (n2, "plain")):
         url = f"{host.address}:8085"
         wait_until(job, lambda url=url, job=job: job in run(*CURL, url).stdout, TIMEOUT)
-    assert any("8085" in text for text in n2.json("network", "status")["warnings"])
+    wait_until("a warning", lambda: "8085" in str(n2.json("network", "status")["warnings"]))
 
 
 @pytest.mark.destroys_cluster
