@@ -87,6 +87,9 @@ pub struct Container {
     /// Its place in the cluster network, beside [`Network::Bridge`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlayPort>,
+    /// Its interfaces on LANs, beside `overlay`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lans: Vec<LanPort>,
 }
 
 /// A container's connection to the cluster network.
@@ -130,6 +133,7 @@ impl Container {
             layer: None,
             is_root_shifted: false,
             overlay: None,
+            lans: Vec::new(),
         }
     }
 }
@@ -236,7 +240,7 @@ pub enum Network {
     Of(TaskId),
 }
 
-/// A port of the host that leads into a container.
+/// Ports of the host that lead into a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publish {
     /// At this address of the host; at all if none is given.
@@ -247,6 +251,38 @@ pub struct Publish {
     pub port: u16,
     /// Of which protocol.
     pub protocol: Protocol,
+    /// How many ports follow the first one, on both sides.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub more: u16,
+    /// Whether the host has `host_ip` only at times.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_floating: bool,
+}
+
+fn is_zero(number: &u16) -> bool {
+    *number == 0
+}
+
+impl Publish {
+    /// One port, at all addresses.
+    pub fn new(protocol: Protocol, host_port: u16, port: u16) -> Self {
+        Self { host_ip: None, host_port, port, protocol, more: 0, is_floating: false }
+    }
+}
+
+/// A container's macvlan interface on a LAN of its host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LanPort {
+    /// The host's interface, unless one has an address in `subnet`.
+    pub parent: Option<String>,
+    /// The LAN's addresses.
+    pub subnet: crate::net::Subnet,
+    /// The LAN's router.
+    pub gateway: std::net::Ipv4Addr,
+    /// The container's address.
+    pub address: std::net::Ipv4Addr,
+    /// The container's MAC address.
+    pub mac: [u8; 6],
 }
 
 /// What a port belongs to.

@@ -87,8 +87,8 @@ pub use call::KeeperError;
 pub use capability::{Capability, CapabilitySet, UnknownCapability};
 pub use cgroup::{Limits, Usage};
 pub use container::{
-    Access, Changes, Clocks, Container, Device, IDS, Ids, Init, Mount, MountOptions, Network,
-    OverlayPort, Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
+    Access, Changes, Clocks, Container, Device, IDS, Ids, Init, LanPort, Mount, MountOptions,
+    Network, OverlayPort, Protocol, Publish, Root, SHM_BYTES, Seccomp, Sharing, SystemPaths,
 };
 pub use control::{Config, Opened, Runtime};
 pub use daemon::daemonize;

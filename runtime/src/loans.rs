@@ -28,7 +28,7 @@ use sha2::{Digest as _, Sha256};
 use tracing::{debug, warn};
 
 use crate::call::Caller;
-use crate::container::{Container, Ids, Network, OverlayPort, Publish, Root};
+use crate::container::{Container, Ids, LanPort, Network, OverlayPort, Publish, Root};
 use crate::ids::{self, Granted};
 use crate::image::{Digest, Held, ImageError, Images};
 use crate::launch::{Launch, Place, StartCause, StartDetail, TaskId, User};
@@ -115,6 +115,7 @@ struct Wanted {
     names: Names,
     publish: Vec<Publish>,
     overlay: Option<OverlayPort>,
+    lans: Vec<LanPort>,
 }
 
 /// All that is lent, and what it is lent from.
@@ -375,7 +376,11 @@ impl Loans {
         self.wanted(id).ok()?.overlay.map(|it| it.number)
     }
 
-    /// The same for all containers that have one.
+    pub(crate) fn lans(&self, id: &TaskId) -> Vec<LanPort> {
+        self.wanted(id).map(|wanted| wanted.lans).unwrap_or_default()
+    }
+
+    /// The overlay numbers of all containers that have one.
     pub(crate) fn overlay_numbers(&self) -> Vec<(TaskId, u16)> {
         let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
         lent.iter()
@@ -385,6 +390,13 @@ impl Loans {
 
     pub(crate) fn ingress(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Vec<Publish>>> {
         self.ingress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The ports that each task on the bridge publishes by itself.
+    pub(crate) fn plain_ports(&self) -> BTreeMap<String, Vec<Publish>> {
+        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
+        let on_bridge = lent.iter().filter_map(|(id, loan)| Some((id, loan.bridge.as_ref()?)));
+        on_bridge.map(|(id, wanted)| (id.to_string(), wanted.publish.clone())).collect()
     }
 
     /// The ports that a task publishes by itself.
@@ -435,6 +447,7 @@ impl Loans {
         let six = six.map(|six| (wanted.hostname.clone(), six.into()));
         let more = wanted.names.hosts(self.bridge()?.subnet().gateway().into());
         let more: Vec<_> = six.into_iter().chain(more).collect();
+        let address = wanted.lans.first().map_or(address, |lan| lan.address);
         let hosts = net::hosts(&wanted.hostname, Some(address), &more);
         rewrite(&texts.join("hosts"), &hosts)
             .map_err(|error| format!("cannot write its hosts file: {error}"))
@@ -474,12 +487,7 @@ impl Loans {
     /// Puts back packet rules that somebody removed; says how many. Blocks.
     pub(crate) fn repair(&self) -> Result<usize, String> {
         let Some(bridge) = self.open_bridge() else { return Ok(0) };
-        let mut wanted = {
-            let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner);
-            let on_bridge = lent.iter().filter_map(|(id, loan)| Some((id, loan.bridge.as_ref()?)));
-            let all = on_bridge.map(|(id, wanted)| (id.to_string(), wanted.publish.clone()));
-            all.collect::<BTreeMap<_, _>>()
-        };
+        let mut wanted = self.plain_ports();
         // Held, so that no port is restored while it moves to another task.
         let ingress = self.ingress();
         for (task, ports) in ingress.iter() {
@@ -576,6 +584,7 @@ fn wanted(id: &TaskId, container: &Container) -> Option<Wanted> {
         names: container.names.clone(),
         publish: publish.clone(),
         overlay: container.overlay,
+        lans: container.lans.clone(),
     })
 }
 

@@ -8,18 +8,20 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::container::Network;
+use crate::container::{LanPort, Network, Publish};
 use crate::control::Runtime;
 use crate::launch::{Place, TaskId};
 use crate::net::overlay::{Config, Peer, Plan, Session, Status};
-use crate::net::{self, Bridge, NetworkFacts, Subnet};
+use crate::net::{self, Bridge, LanError, NetworkFacts, Ports, PublishError, Subnet, lan};
 use crate::supervisor::{ETC, network_namespace};
 use crate::watch::{Shared, blocking};
 use crate::{record, spare};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a start waits for its predecessor to give up a LAN address. The supervisor waits longer.
+const LAN_RELEASED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The session with the daemon, while one is wanted.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(crate) struct Overlay {
     session: Mutex<Option<Session>>,
     /// The blocks of the members that the agent hears.
     vouched: Mutex<BTreeSet<Subnet>>,
+    /// Held while a container's LAN interfaces change.
+    lans: Mutex<()>,
 }
 
 impl Overlay {
@@ -36,6 +40,16 @@ impl Overlay {
 
     fn vouched(&self) -> MutexGuard<'_, BTreeSet<Subnet>> {
         self.vouched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_lans(
+        &self,
+        ports: &[LanPort],
+        namespace: &OwnedFd,
+        is_on: bool,
+    ) -> Result<(), LanError> {
+        let _alone = self.lans.lock().unwrap_or_else(PoisonError::into_inner);
+        (if is_on { lan::attach } else { lan::detach })(ports, namespace.as_fd())
     }
 
     /// If the daemon is gone, the next update replaces it.
@@ -48,10 +62,19 @@ impl Overlay {
 impl Shared {
     /// Gives a container that is starting its interfaces. Blocks.
     pub(crate) fn connect(&self, id: &TaskId, namespace: &OwnedFd) -> Result<(), String> {
+        let (lans, began) = (self.loans.lans(id), Instant::now());
+        while !lans.is_empty()
+            && let Err(error) = self.overlay.set_lans(&lans, namespace, true)
+        {
+            if !matches!(error, LanError::Lingers(_)) || began.elapsed() > LAN_RELEASED_WITHIN {
+                return Err(crate::order::chain(&error));
+            }
+            std::thread::sleep(LAN_RELEASED_WITHIN / 100);
+        }
         let plug = |number| {
             let mut session = self.overlay.session();
             let session = session.as_mut().ok_or("the cluster network is not running")?;
-            session.plug(id.as_str(), number, namespace.as_fd())
+            session.plug(id.as_str(), (number, !lans.is_empty()), namespace.as_fd())
         };
         let address = self.loans.overlay_number(id).map(plug).transpose()?;
         self.loans.connect(id, namespace, address, &self.tasks_path.join(id.as_str()).join(ETC))
@@ -126,7 +149,8 @@ impl Shared {
                 continue;
             };
             let texts = self.tasks_path.join(id.as_str()).join(ETC);
-            let plugged = session.plug(id.as_str(), number, namespace.as_fd());
+            let is_on_lan = !self.loans.lans(&id).is_empty();
+            let plugged = session.plug(id.as_str(), (number, is_on_lan), namespace.as_fd());
             if let Err(why) =
                 plugged.and_then(|address| self.loans.write_hosts(&id, address, None, &texts))
             {
@@ -226,6 +250,36 @@ impl Runtime {
                 .map_err(|error| crate::order::chain(&error))
         };
         blocking(set).await.map_err(|it| it.to_string())?
+    }
+
+    /// Removes a running container's LAN interfaces, or creates those that it lacks.
+    pub async fn set_lan_access(&self, id: &TaskId, is_allowed: bool) -> Result<(), String> {
+        let (shared, id) = (Arc::clone(self.shared()), id.clone());
+        let set = move || match network_namespace(&shared.tasks, &shared.host.boot, &id) {
+            Ok(namespace) => {
+                shared.overlay.set_lans(&shared.loans.lans(&id), &namespace, is_allowed)
+            }
+            Err(_not_running) => Ok(()),
+        };
+        let result = blocking(set).await.map_err(|error| error.to_string())?;
+        result.map_err(|error| crate::order::chain(&error))
+    }
+
+    /// Why these ports could not be published now. Those of this runtime's tasks and ingress count as free.
+    pub async fn port_obstacle(&self, wanted: Publish) -> Option<PublishError> {
+        let shared = Arc::clone(self.shared());
+        let check = move || {
+            let is_own = || {
+                let (plain, ingress) = (shared.loans.plain_ports(), shared.loans.ingress());
+                plain.values().chain(ingress.values()).flatten().any(|own| own.overlaps(&wanted))
+            };
+            let was_own = is_own();
+            match Ports::hold(std::slice::from_ref(&wanted)) {
+                Err(PublishError::Taken { .. }) if was_own || is_own() => None,
+                result => result.err(),
+            }
+        };
+        blocking(check).await.ok().flatten()
     }
 
     /// The host's address on the bridge, while there is one.

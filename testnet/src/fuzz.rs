@@ -65,6 +65,8 @@ pub enum Kind {
     Release,
     /// A dnsmasq configuration.
     Dnsmasq,
+    /// A container's MAC address.
+    MacAddress,
     /// A frame of a volume transfer.
     VolumeFrame,
     /// The list of the files that a checkout delivers.
@@ -165,6 +167,7 @@ impl Input {
             Kind::SshAddress,
             Kind::Release,
             Kind::Dnsmasq,
+            Kind::MacAddress,
             Kind::VolumeFrame,
             Kind::Edits,
             Kind::MirrorFrame,
@@ -216,6 +219,7 @@ impl Kind {
             Self::SshAddress => "ssh-address",
             Self::Release => "release",
             Self::Dnsmasq => "dnsmasq",
+            Self::MacAddress => "mac-address",
             Self::VolumeFrame => "volume-frame",
             Self::Edits => "edits",
             Self::MirrorFrame => "mirror-frame",
@@ -283,6 +287,7 @@ pub fn attempt(input: &Input) -> Result<Fate, String> {
         Kind::FuseRequest => parsers::frame(bytes, mirror::check_fuse_request),
         Kind::SshAddress => parsers::remote::ssh_address(&String::from_utf8_lossy(bytes)),
         Kind::Release => parsers::remote::manifest(bytes),
+        Kind::MacAddress => parsers::mac_address(&String::from_utf8_lossy(bytes)),
         Kind::Dnsmasq => parsers::dnsmasq(&String::from_utf8_lossy(bytes)),
         Kind::JobRequest => parsers::jobs::request(bytes),
         Kind::JobFile => parsers::jobs::job_file(&String::from_utf8_lossy(bytes)),

@@ -6,6 +6,7 @@ pub(crate) mod find;
 pub(crate) mod forecast;
 pub(crate) mod grants;
 mod history;
+pub(crate) mod host_needs;
 pub(crate) mod host_paths;
 mod identity;
 pub(crate) mod lifecycle;

@@ -43,13 +43,16 @@ use runtime::net::overlay::{Status, public_key};
 use starling_core::problems::{Code, Condition};
 use tokio::time::Instant;
 
-pub(crate) use self::ports::{check_conflicts, check_entrances, check_listeners};
+pub(crate) use self::ports::{
+    check_conflicts, check_entrances, check_listeners, ports_at_addresses,
+};
 
 use self::cache::Cache;
 use self::directory::Directory;
 pub(crate) use self::launch::provide;
 
 pub(crate) use self::subnets::check_addresses;
+pub(crate) use self::subnets::lans::settle as settle_lans;
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::agent::Agent;
 use crate::error::Gone;
@@ -102,7 +105,7 @@ impl NetworkManager {
         let (name, seen) = (&self.agent.facts.name, locked(&self.hub.seen));
         let bridge = self.agent.runtime.network_warnings();
         let bridge = bridge.into_iter().map(|warning| fault(name, warning));
-        bridge.chain(seen.faults.clone()).collect()
+        bridge.chain(seen.faults.clone()).chain(locked(&self.hub.lans.faults).clone()).collect()
     }
 
     /// Why routes lack a certificate. All nodes find the same.
@@ -138,6 +141,7 @@ pub(crate) struct Hub {
     withdrawn: Mutex<BTreeSet<Leaving>>,
     resolvers: launch::ResolverFiles,
     blocks: liveness::Blocks,
+    lans: subnets::lans::Lans,
 }
 
 #[derive(Debug, Default)]
@@ -198,6 +202,7 @@ impl Hub {
             withdrawn: Mutex::default(),
             resolvers: launch::ResolverFiles::default(),
             blocks: liveness::Blocks::default(),
+            lans: subnets::lans::Lans::default(),
         }
     }
 
@@ -250,6 +255,10 @@ pub(crate) fn start(manager: &NetworkManager) {
         stop().run_until_cancelled_owned(Box::pin(certificates::renewal::run(manager.clone()))),
     );
     manager.agent.tasks.spawn(stop().run_until_cancelled_owned(liveness::run(manager.clone())));
+    manager
+        .agent
+        .tasks
+        .spawn(stop().run_until_cancelled_owned(subnets::lans::guard(manager.clone())));
 }
 
 /// Stops all updates, and the daemon unless it is to keep serving.

@@ -30,7 +30,7 @@ use gossip_core::object::ObjectName;
 use gossip_core::spec::JobSpec;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
-use starling_api::file::project::{ProjectList, ProjectView};
+use starling_api::file::project::{Facilities, ProjectList, ProjectView};
 use starling_api::file::{self, JOBS_MAX, order};
 use starling_api::frameworks::kubernetes;
 use starling_api::query::StopQuery;
@@ -121,10 +121,9 @@ impl Projects {
             );
         }
         items.retain(|project| !project.states.is_empty());
+        let planned = self.with_answers(Planned::default()).await?;
         let judge = move |reader: crate::store::Reader<'_>| {
-            let impact = std::cell::LazyCell::new(|| {
-                impact::of_jobs(reader.core, None, &Planned::default())
-            });
+            let impact = std::cell::LazyCell::new(|| impact::of_jobs(reader.core, None, &planned));
             for item in &mut items {
                 item.verdict =
                     ProjectName { namespace: item.namespace.clone(), name: item.name.clone() }
@@ -157,6 +156,7 @@ impl Projects {
                     checkouts: Some(project.checkouts(reader)),
                     hostnames: project.record(reader).hostnames.clone(),
                     follow: project.record(reader).follow.clone(),
+                    facilities: facilities(reader.core),
                 }
             })
             .await?)
@@ -212,8 +212,8 @@ impl Projects {
             .iter()
             .filter(|volume| volume.replication.is_some_and(|wanted| wanted.copies > Some(1)));
         let mut planned = Planned {
-            specs: Vec::new(),
             replicated: replicated.map(|volume| volume.name.clone()).collect(),
+            ..Planned::default()
         };
         for (mut step, _) in self.steps(principal, request, true).await? {
             planned.specs.push(step.spec.clone());
@@ -302,16 +302,13 @@ impl Projects {
                     self.agent.check_job(principal, &mut job.spec).await?;
                 }
             }
-            self.provide(
-                principal,
-                ack,
-                std::mem::take(&mut request.prerequisites),
-                (project, self.agent.facts.node),
-            )
-            .await?;
+            let (all, place) =
+                (std::mem::take(&mut request.prerequisites), (project, self.agent.facts.node));
+            let warnings = Box::pin(self.provide(principal, ack, all, place)).await?;
             if !has_jobs {
-                return Ok(ApplyReport::default());
+                return Ok(ApplyReport { warnings, ..ApplyReport::default() });
             }
+            report.warnings.extend(warnings);
         }
         let mut ready = Vec::new();
         for (mut step, running) in self.steps(principal, request, false).await? {
@@ -479,6 +476,15 @@ impl Projects {
             return Err(bad("send a Kubernetes manifest in a request of its own".to_owned()));
         }
         self.parser.run(move || kubernetes::manifests(&text).map(Some).map_err(bad)).await
+    }
+}
+
+fn facilities(core: &Core) -> Facilities {
+    let nodes =
+        core.state().nodes().filter(|(_, card)| card.mirror_port.is_some() && !card.witness);
+    Facilities {
+        nodes: nodes.map(|(node, card)| (*node, card.trusts_jobs)).collect(),
+        floating: core.state().floating_addresses().collect(),
     }
 }
 

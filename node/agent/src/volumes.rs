@@ -205,7 +205,7 @@ pub(crate) fn disk_error(manager: &VolumeManager, error: &io::Error) -> ServiceE
 }
 
 /// An error as one line, for a record or a log.
-fn summary(error: ServiceError) -> String {
+pub(crate) fn summary(error: ServiceError) -> String {
     let complaint = error.complaint();
     crate::host::launch::naming::short(
         &complaint.why.into_iter().next().unwrap_or(complaint.message),

@@ -181,6 +181,7 @@ pub(crate) fn bare(spec: &JobSpec, version: u32, dry_run: bool) -> JobSpec {
             it.ports.retain(|port| port.host != 0);
         }
         if let Program::Container(it) = &mut task.run {
+            it.networking.lans.clear();
             it.shipped_mut().filter(|_| dry_run).for_each(|it| (it.id, it.bytes) = (None, None));
             // The agent puts anonymous volumes into the project volume.
             if has_copies && dry_run {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use gossip_core::overlay::{Ipv4Net, OverlaySettings};
+use gossip_core::container::Lan;
+use gossip_core::overlay::{Ipv4Net, NetworkSettings, OverlaySettings};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,11 @@ pub struct CreateNetwork {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub subnets: Vec<Ipv4Net>,
+    /// Set for a macvlan network: its `subnet` and `gateway`, and optionally a `parent` interface, a
+    /// `range` for automatic addresses, and `reserved` addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
+    pub lan: Option<Lan>,
 }
 
 impl CreateNetwork {
@@ -36,7 +42,15 @@ impl CreateNetwork {
             (8..=30).contains(&subnet.prefix_len())
                 && !matches!(subnet.network().octets()[0], 0 | 127 | 169 | 224..)
         };
-        if self.subnets.len() > SUBNETS_MAX || !self.subnets.iter().all(is_usable) {
+        if let Some(lan) = &self.lan {
+            let conflict = "a macvlan network has one subnet, and cannot be internal";
+            let is_plain = !self.internal && self.subnets.is_empty();
+            lan.check().and(is_plain.then_some(()).ok_or(conflict.to_owned())).map_err(|why| {
+                Complaint::new("bad_subnet", "invalid macvlan network").because(why)
+            })?;
+        }
+        let mut subnets = self.subnets.iter().chain(self.lan.as_ref().map(|lan| &lan.subnet));
+        if self.subnets.len() > SUBNETS_MAX || !subnets.all(is_usable) {
             let why =
                 format!("a network has at most {SUBNETS_MAX} unicast subnets, each from /8 to /30");
             return Err(Complaint::new("bad_subnet", "invalid subnet")
@@ -51,6 +65,57 @@ impl CreateNetwork {
         }
         Ok(())
     }
+
+    pub fn settings(self) -> NetworkSettings {
+        let Self { internal, labels, subnets, lan, name: _ } = self;
+        NetworkSettings { internal, labels, subnets, lan }
+    }
+}
+
+/// What to use instead of a network driver that Starling lacks.
+pub const OTHER_DRIVER: &str = "use bridge or overlay, or macvlan for an address on the LAN";
+
+/// The options of a macvlan network, as Docker's clients and Compose files give them.
+#[derive(Clone, Debug, Default)]
+pub struct MacvlanOptions {
+    pub subnets: Vec<String>,
+    pub gateway: Option<String>,
+    pub range: Option<String>,
+    pub reserved: Vec<String>,
+    /// The driver's options.
+    pub options: BTreeMap<String, String>,
+}
+
+impl MacvlanOptions {
+    pub fn lan(mut self) -> Result<Lan, String> {
+        let subnet = |text: &str| {
+            let subnet = text.parse().map(|own: Ipv4Net| own.trunc());
+            subnet.map_err(|_bad| format!("{text:.40} is not a subnet such as 192.168.1.0/24"))
+        };
+        let address = |text: &String| {
+            text.parse().map_err(|_bad| format!("{text:.40} is not an IPv4 address"))
+        };
+        let [only] = &self.subnets[..] else {
+            return Err("a macvlan network needs one IPv4 subnet, that of the LAN".to_owned());
+        };
+        let (own, parent) = (subnet(only)?, self.options.remove("parent"));
+        let is_default =
+            |(name, value): &(&String, &String)| *name == "macvlan_mode" && *value == "bridge";
+        if let Some((name, _)) = self.options.iter().find(|option| !is_default(option)) {
+            return Err(format!(
+                "{name:.60} is not supported; a macvlan network takes only a parent, and uses the bridge mode"
+            ));
+        }
+        let first = own.hosts().next().unwrap_or(own.network());
+        let lan = Lan {
+            parent: parent.filter(|name| !name.is_empty()),
+            subnet: own,
+            gateway: self.gateway.as_ref().map_or(Ok(first), address)?,
+            range: self.range.as_deref().map(subnet).transpose()?,
+            reserved: self.reserved.iter().map(address).collect::<Result<_, _>>()?,
+        };
+        lan.check().map(|()| lan)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -63,6 +128,11 @@ pub struct NetworkView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub subnets: Vec<Ipv4Net>,
+    /// Set for a macvlan network: its `subnet` and `gateway`, and optionally a `parent` interface, a
+    /// `range` for automatic addresses, and `reserved` addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
+    pub lan: Option<Lan>,
     /// The active jobs that are in it.
     pub jobs: Vec<String>,
 }
@@ -80,6 +150,9 @@ pub struct ServiceView {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub selects: bool,
     pub endpoints: Vec<EndpointView>,
+    /// Its addresses on macvlan networks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lan_addresses: Vec<Ipv4Addr>,
     /// Its ingress ports.
     pub ports: Vec<PortView>,
     pub routes: Vec<RouteView>,
@@ -98,6 +171,9 @@ pub struct EndpointView {
 pub struct PortView {
     pub published: u16,
     pub target: u16,
+    /// The length of a range of ports. Absent for a single port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u16>,
     /// `tcp` or `udp`.
     pub protocol: String,
     /// The answering node's addresses at which it is open. `0.0.0.0` stands for all of them.

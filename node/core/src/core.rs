@@ -229,6 +229,7 @@ impl Core {
             Input::Listeners(all) => {
                 self.cluster.report(all, |card| &mut card.listeners, &mut self.outbox)
             }
+            Input::Unmet(all) => self.cluster.report(all, |card| &mut card.unmet, &mut self.outbox),
             Input::Lacks(all) => self.cluster.report(all, |card| &mut card.lacks, &mut self.outbox),
             Input::Overlay(report) => self.cluster.report_overlay(*report, &mut self.outbox),
             Input::Fetched { id, of, is_here } => {

@@ -163,6 +163,8 @@ pub enum Input {
     Listeners(std::collections::BTreeMap<String, std::net::SocketAddr>),
     /// For the card.
     Lacks(Box<[gossip_core::fact::Lack]>),
+    /// For the card.
+    Unmet(Box<[gossip_core::spec::UnmetNeed]>),
     /// The fetch of an image ahead of an update is over.
     Fetched {
         /// Whose successor needs it.

@@ -6,7 +6,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Flags of `docker run` and its kin, and of `podman run` where people know those better.
-const FLAGS: [(&str, &str); 44] = [
+const FLAGS: [(&str, &str); 43] = [
     ("--annotation", LABELS),
     ("--attach", FOREGROUND),
     ("-a", FOREGROUND),
@@ -29,7 +29,6 @@ const FLAGS: [(&str, &str); 44] = [
         "image signatures are not verified; pin an image with NAME@sha256:…",
     ),
     ("--domainname", "only --hostname NAME is supported"),
-    ("--health-start-interval", "--health-interval also applies during the start period"),
     ("--ip", "the node assigns addresses; use -p to publish a port"),
     ("--ip6", "the node assigns addresses; use -p to publish a port"),
     ("--link-local-ip", "the node assigns addresses; use -p to publish a port"),

@@ -61,6 +61,8 @@ pub struct HealthCheck {
     pub timeout_ns: u64,
     /// Nanoseconds; 0 is the default.
     pub start_period_ns: u64,
+    /// Nanoseconds; 0 is the default.
+    pub start_interval_ns: u64,
     /// 0 is the default.
     pub retries: u32,
 }
@@ -117,6 +119,8 @@ struct Health {
     timeout: Option<i64>,
     #[serde(default)]
     start_period: Option<i64>,
+    #[serde(default)]
+    start_interval: Option<i64>,
     #[serde(default)]
     retries: Option<i64>,
 }
@@ -269,6 +273,7 @@ impl Health {
             interval_ns: time(self.interval, "health check's interval")?,
             timeout_ns: time(self.timeout, "health check's timeout")?,
             start_period_ns: time(self.start_period, "health check's start period")?,
+            start_interval_ns: time(self.start_interval, "health check's start interval")?,
             retries,
         }))
     }

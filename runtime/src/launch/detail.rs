@@ -78,7 +78,14 @@ mod tests {
         assert_eq!(serde_json::to_string(&end(None)).expect("written"), text);
 
         let host_ip = Some(std::net::Ipv4Addr::LOCALHOST.into());
-        let publish = Publish { host_ip, host_port: 80, port: 81, protocol: Protocol::Tcp };
+        let publish = Publish {
+            host_ip,
+            host_port: 80,
+            port: 81,
+            protocol: Protocol::Tcp,
+            more: 0,
+            is_floating: false,
+        };
         let port = StartCause::PortInUse { publish };
         for cause in [StartCause::Invalid, StartCause::Unsupported, StartCause::Limit, port] {
             let end = end(Some(StartDetail::boxed(cause, "field")));

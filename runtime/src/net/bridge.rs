@@ -480,7 +480,7 @@ impl Bridge {
             .values()
             .flatten()
             .filter(|one| one.protocol == Protocol::Udp && !stale.is_empty());
-        let ports: BTreeSet<_> = moved.map(|one| one.host_port).collect();
+        let ports: BTreeSet<_> = moved.flat_map(Publish::host_ports).collect();
         if !ports.is_empty() {
             state.hands.perform(&Step::ForgetPorts { ports }, None)?;
         }

@@ -163,9 +163,9 @@ impl Rule {
     pub(super) fn redirect(
         self,
         address: IpAddr,
-        port: u16,
+        port: Option<u16>,
     ) -> Vec<ListAttribute<ExpressionAttribute>> {
-        self.translate(NAT_DESTINATION, address, Some(port))
+        self.translate(NAT_DESTINATION, address, port)
     }
 
     fn translate(

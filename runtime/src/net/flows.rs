@@ -46,7 +46,7 @@ pub(super) fn forget_missed(wire: &mut Wire, steps: &[Step]) -> Result<(), WireE
     for step in steps {
         match step {
             Step::Publish { redirect, .. } if redirect.protocol == container::Protocol::Udp => {
-                ports.insert(redirect.host_port);
+                ports.extend(redirect.host_ports.clone());
             }
             Step::Table { subnet, .. } => {
                 let ours = |one: &IPTuple| matches!(one, IPTuple::SourceAddress(IpAddr::V4(from)) if subnet.contains(*from));

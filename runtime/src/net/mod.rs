@@ -34,7 +34,7 @@
 //! for the bridge to the chains of Docker, ufw and other firewalls.
 //!
 //! `overlay` gives a container a second interface, into the cluster network. `isolation` then
-//! keeps it away from its neighbours on the bridge.
+//! keeps it away from its neighbours on the bridge. `lan` adds macvlan interfaces.
 //!
 //! Invariants: nothing outside what carries the tag is changed, except the host's
 //! forwarding switches, what keeps its own IPv6 as it is beside them, and idle networks of
@@ -42,6 +42,7 @@
 //! the network of the host itself is never configured.
 
 mod addresses;
+mod arp;
 mod bridge;
 mod executor;
 mod expression;
@@ -53,6 +54,7 @@ mod forwarding;
 mod home;
 mod host_rules;
 mod isolation;
+pub(crate) mod lan;
 mod loopback;
 mod nft;
 pub mod overlay;
@@ -74,6 +76,7 @@ pub use files::{
 };
 pub use firewall::{InputRules, PortAccess, xtables_matches};
 pub use forwarding::{GUARD_TABLE, release_unused_guard};
+pub use lan::{LanError, check_lan};
 pub(crate) use loopback::raise_loopback;
 pub use plan::{BadTag, PlanError};
 pub use publish::{Ports, PublishError};

@@ -23,6 +23,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NlaBuffer, NlasIterator, Parseable};
 use netlink_packet_netfilter::nftables::{
@@ -40,6 +41,7 @@ use crate::container::Protocol;
 use super::addresses::{Prefix6, Subnet};
 use super::expression::{Must, Rule};
 use super::plan::{Family, Redirect};
+use super::publish::Span;
 use super::wire::{Heard, Wire, WireError};
 
 /// Batches are addressed to the nftables subsystem by its number.
@@ -78,7 +80,7 @@ pub(super) struct Published {
     pub(super) protocol: Protocol,
     pub(super) family: Family,
     pub(super) at: Option<IpAddr>,
-    pub(super) host_port: u16,
+    pub(super) host_ports: RangeInclusive<u16>,
     /// The kernel's name for the rule.
     pub(super) handle: u64,
 }
@@ -86,9 +88,8 @@ pub(super) struct Published {
 impl Published {
     /// Whether it is what a redirect says, but for where that leads.
     pub(super) fn is_of(&self, wanted: &Redirect) -> bool {
-        let Redirect { protocol, at, host_port, .. } = *wanted;
-        let own = (self.family, self.protocol, self.at, self.host_port);
-        own == (wanted.family(), protocol, at, host_port)
+        (&self.host_ports, self.family, self.protocol, self.at)
+            == (&wanted.host_ports, wanted.family(), wanted.protocol, wanted.at)
     }
 }
 
@@ -278,13 +279,15 @@ pub(super) fn publish(
         wanted = wanted.for_address(Must::Be, address);
     }
     let wanted = wanted
-        .for_port(redirect.protocol, redirect.host_port)
+        .for_port_range(redirect.protocol, &redirect.host_ports)
         .redirect(redirect.address, redirect.port);
     // Whatever the address, its last colon is before the port.
     let at = redirect.at.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let comment = format!("{task} {} {at}:{}", redirect.protocol, redirect.host_port);
+    let comment = format!("{task} {} {at}:{}", redirect.protocol, Span(&redirect.host_ports));
     let to = Table::new(redirect.family(), table);
-    commit(wire, vec![to.rule(PUBLISH, wanted, Some(&comment))])
+    let (flags, rule) = to.rule(PUBLISH, wanted, Some(&comment));
+    // A port of one address comes before an ingress port of the same number.
+    commit(wire, vec![(if redirect.at.is_some() { flags & !NLM_F_APPEND } else { flags }, rule)])
 }
 
 /// Closes published ports.
@@ -521,14 +524,16 @@ fn task_rule(heard: &Heard, table: &str, family: Family) -> Option<Published> {
 fn parsed(comment: &str, family: Family, handle: u64) -> Option<Published> {
     let mut words = comment.split(' ');
     let (task, protocol) = (words.next()?.to_owned(), words.next()?);
-    let (at, host_port) = words.next()?.rsplit_once(':')?;
+    let (at, ports) = words.next()?.rsplit_once(':')?;
+    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
     let protocol = match protocol {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,
         _ => return None,
     };
     let at = Some(at.parse().ok()?).filter(|at: &IpAddr| !at.is_unspecified());
-    Some(Published { task, protocol, family, at, host_port: host_port.parse().ok()?, handle })
+    let host_ports = first.parse().ok()?..=last.parse().ok()?;
+    Some(Published { task, protocol, family, at, host_ports, handle })
 }
 
 #[cfg(test)]
@@ -544,10 +549,10 @@ mod tests {
         assert!(whole.len() <= 127, "nft lists no longer ones");
         let read = parsed(&whole, Family::V4, 9).expect("done");
         let at = Some(IpAddr::from([192, 168, 100, 200]));
-        assert_eq!((read.protocol, read.at, read.host_port), (Protocol::Udp, at, 65535));
+        assert_eq!((read.protocol, read.at, read.host_ports), (Protocol::Udp, at, 65535..=65535));
         assert_eq!(parsed("x tcp 0.0.0.0:80", Family::V6, 1).expect("done").at, None);
-        let six = parsed("x tcp fd00::7:80", Family::V6, 1).expect("done");
-        assert_eq!((six.at, six.host_port), ("fd00::7".parse().ok(), 80));
+        let six = parsed("x tcp fd00::7:80-82", Family::V6, 1).expect("done");
+        assert_eq!((six.at, six.host_ports), ("fd00::7".parse().ok(), 80..=82));
         assert_eq!(parsed("made by hand", Family::V4, 1), None);
         for odd in [&[][..], &[0], &[0, 1], &[1, 2, b'x', 0], &[0, 2, 0xff, 0]] {
             assert_eq!(comment(odd), None, "{odd:?}");

@@ -32,7 +32,7 @@ mod names;
 mod plan;
 mod pools;
 mod quota;
-mod router;
+pub(super) mod router;
 mod rules;
 mod session;
 mod tunnel;

@@ -12,11 +12,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use crate::container::{Protocol, Publish};
 
 use super::addresses::{Mac, Prefix6, Subnet, choose};
-use super::publish::{PublishError, limited_to, speaks};
+use super::publish::{PublishError, Span, limited_to, speaks};
 use super::route::{Host, Link};
 
 /// Interface names have 15 bytes: `v`, tag, dash, a number of up to five hex digits.
@@ -93,14 +94,15 @@ impl Family {
 }
 
 /// A published port as the rules know it. Its kind of IP is that of `address`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Redirect {
     pub(super) protocol: Protocol,
     /// The host's address it is limited to.
     pub(super) at: Option<IpAddr>,
-    pub(super) host_port: u16,
+    pub(super) host_ports: RangeInclusive<u16>,
     pub(super) address: IpAddr,
-    pub(super) port: u16,
+    /// `None` keeps the port's number.
+    pub(super) port: Option<u16>,
 }
 
 impl Redirect {
@@ -170,13 +172,15 @@ impl fmt::Display for Step {
                 six.map_or(Ok(()), |six| write!(f, "; and {six}"))
             }
             Self::Publish {
-                redirect: Redirect { protocol, at, host_port, address, port }, ..
+                redirect: Redirect { protocol, at, host_ports, address, port },
+                ..
             } => {
                 let at = at.map(|at| format!("{}:", Shown(at))).unwrap_or_default();
-                write!(f, "send {protocol} {at}{host_port} to {}:{port}", Shown(*address))
+                write!(f, "send {protocol} {at}{} to {}", Span(host_ports), Shown(*address))?;
+                port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }
             Self::ForgetPorts { ports } => {
-                let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+                let ports: Vec<String> = ports.iter().take(8).map(u16::to_string).collect();
                 write!(f, "forget conversations with udp {}", ports.join(", "))
             }
             Self::Withdraw { task } => write!(f, "close the ports of {task}"),
@@ -338,7 +342,7 @@ pub(super) fn attach(
     let redirects = redirects(addresses, publish)?.into_iter();
     steps.extend(redirects.map(|redirect| Step::Publish { task: task.to_owned(), redirect }));
     let datagrams = publish.iter().filter(|one| one.protocol == Protocol::Udp);
-    let ports: BTreeSet<u16> = datagrams.map(|one| one.host_port).collect();
+    let ports: BTreeSet<u16> = datagrams.flat_map(Publish::host_ports).collect();
     if !ports.is_empty() {
         steps.push(Step::ForgetPorts { ports });
     }
@@ -352,15 +356,17 @@ pub(super) fn redirects(
 ) -> Result<Vec<Redirect>, PublishError> {
     let mut redirects = Vec::new();
     for one in publish {
-        let Publish { protocol, host_port, port, .. } = *one;
-        let at = limited_to(one)?;
+        let (protocol, at) = (one.protocol, limited_to(one)?);
         if six.is_none() && at.is_some_and(|at| at.is_ipv6()) {
             return Err(PublishError::NoIpv6 { publish: one.clone() });
         }
         let four = speaks(one, Family::V4).then_some(IpAddr::V4(four));
         let six = six.filter(|_| speaks(one, Family::V6)).map(IpAddr::V6);
-        let to = four.into_iter().chain(six);
-        redirects.extend(to.map(|address| Redirect { protocol, at, host_port, address, port }));
+        for address in four.into_iter().chain(six) {
+            let redirect =
+                |(host_ports, port)| Redirect { protocol, at, host_ports, address, port };
+            redirects.extend(one.rules().into_iter().map(redirect));
+        }
     }
     Ok(redirects)
 }

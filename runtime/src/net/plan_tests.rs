@@ -79,12 +79,21 @@ fn a_task_gets_its_cable_before_its_ports_and_loses_them_in_the_other_order() {
     let own = subnet("10.88.0.0/16");
     let address = Ipv4Addr::new(10, 88, 1, 5);
     let publish = [
-        Publish { host_ip: None, host_port: 8080, port: 80, protocol: Protocol::Tcp },
+        Publish {
+            host_ip: None,
+            host_port: 8080,
+            port: 80,
+            protocol: Protocol::Tcp,
+            more: 0,
+            is_floating: false,
+        },
         Publish {
             host_ip: Some(Ipv4Addr::LOCALHOST.into()),
             host_port: 53,
             port: 5353,
             protocol: Protocol::Udp,
+            more: 0,
+            is_floating: false,
         },
     ];
     let steps = attach(&names(), (own, None, 1500), "web.0", address, &publish).expect("done");
@@ -122,6 +131,8 @@ fn a_host_with_ipv6_gives_both_and_publishes_on_what_was_asked_for() {
         host_port: 80,
         port: 8080,
         protocol: Protocol::Tcp,
+        more: 0,
+        is_floating: false,
     };
     let address = "10.88.1.5".parse().expect("it parses");
     let steps = |prefix, host_ip| {

@@ -5,10 +5,14 @@
 //! then refuses us what another program has, and another program what we have. Two
 //! publications of one port meet the same refusal. The supervisor of the task holds
 //! these sockets, whatever becomes of the agent.
+//!
+//! Of a range, every port is tried but only the first stays bound. Thousands of sockets would use up
+//! the holder's file descriptors and the host's ephemeral ports.
 
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
@@ -44,7 +48,47 @@ impl fmt::Display for Publish {
             Some(address) => write!(f, "{address}:")?,
             None => {}
         }
-        write!(f, "{}/{}", self.host_port, self.protocol)
+        write!(f, "{}/{}", Span(&self.host_ports()), self.protocol)
+    }
+}
+
+/// Prints ports as `80` or `80-82`.
+pub(super) struct Span<'a>(pub(super) &'a RangeInclusive<u16>);
+
+impl fmt::Display for Span<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.0.start(), self.0.end()) {
+            (first, last) if first == last => write!(f, "{first}"),
+            (first, last) => write!(f, "{first}-{last}"),
+        }
+    }
+}
+
+impl Publish {
+    /// The host's ports.
+    pub fn host_ports(&self) -> RangeInclusive<u16> {
+        self.host_port..=self.host_port.saturating_add(self.more)
+    }
+
+    /// Whether both have a port of the same number and protocol, at whichever addresses.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.protocol == other.protocol
+            && (self.host_ports().contains(&other.host_port)
+                || other.host_ports().contains(&self.host_port))
+    }
+
+    /// Each port of the host, with that of the container.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (u16, u16)> + use<> {
+        self.host_ports().zip(self.port..=u16::MAX)
+    }
+
+    /// The ports of each packet rule that it needs, with the port that they lead to. A range that keeps
+    /// its numbers needs one rule, and no such port.
+    pub(super) fn rules(&self) -> Vec<(RangeInclusive<u16>, Option<u16>)> {
+        if self.more > 0 && self.host_port == self.port {
+            return vec![(self.host_ports(), None)];
+        }
+        self.pairs().map(|(outer, inner)| (outer..=outer, Some(inner))).collect()
     }
 }
 
@@ -134,7 +178,12 @@ impl Ports {
     /// # Errors
     /// If one is taken or cannot be published.
     pub fn hold(publish: &[Publish]) -> Result<Self, PublishError> {
-        publish.iter().map(reserve).collect::<Result<_, _>>().map(Self)
+        let first_of = |range: &Publish| {
+            let one = |(host_port, port)| Publish { host_port, port, more: 0, ..*range };
+            let first = reserve(&one((range.host_port, range.port)))?;
+            range.pairs().skip(1).try_for_each(|pair| reserve(&one(pair)).map(drop)).map(|()| first)
+        };
+        publish.iter().map(first_of).collect::<Result<_, _>>().map(Self)
     }
 }
 
@@ -156,6 +205,9 @@ fn reserve(publish: &Publish) -> Result<OwnedFd, PublishError> {
         let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
         if family == AddressFamily::INET6 {
             sockopt::set_ipv6_v6only(&socket, !address.is_unspecified())?;
+        }
+        if publish.is_floating {
+            sockopt::set_ip_freebind(&socket, true)?;
         }
         let place = SocketAddr::new(address, publish.host_port);
         match publish.protocol {
@@ -211,7 +263,14 @@ mod tests {
     use super::*;
 
     fn publish(protocol: Protocol, host_port: u16) -> Publish {
-        Publish { host_ip: Some(Ipv4Addr::LOCALHOST.into()), host_port, port: 80, protocol }
+        Publish {
+            host_ip: Some(Ipv4Addr::LOCALHOST.into()),
+            host_port,
+            port: 80,
+            protocol,
+            more: 0,
+            is_floating: false,
+        }
     }
 
     #[test]

@@ -15,8 +15,9 @@ use netlink_packet_core::{
 };
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
-    InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoMacVlan,
+    InfoPortData, InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    MacVlanMode,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -280,6 +281,33 @@ pub(super) fn make_cable(wire: &mut Wire, cable: &Cable<'_>) -> Result<(), WireE
     near.attributes.extend(cable.bridge.map(LinkAttribute::Controller));
     near.header.index = cable.index;
     wire.ask(NLM_F_CREATE | NLM_F_EXCL, RouteNetlinkMessage::NewLink(near))
+}
+
+/// Makes a macvlan interface of `parent` in another network namespace.
+pub(super) fn make_macvlan(
+    wire: &mut Wire,
+    (name, mac): (&str, Mac),
+    parent: u32,
+    netns: BorrowedFd<'_>,
+) -> Result<(), WireError> {
+    let mode = InfoData::MacVlan(vec![InfoMacVlan::Mode(MacVlanMode::Bridge)]);
+    let mut message = LinkMessage::default();
+    message.attributes = vec![
+        LinkAttribute::IfName(name.to_owned()),
+        LinkAttribute::Link(parent),
+        LinkAttribute::Address(mac.0.to_vec()),
+        LinkAttribute::NetNsFd(netns.as_raw_fd()),
+        LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::MacVlan), LinkInfo::Data(mode)]),
+    ];
+    wire.ask(NLM_F_CREATE | NLM_F_EXCL, RouteNetlinkMessage::NewLink(message))
+}
+
+/// Renames an interface that is down.
+pub(super) fn rename(wire: &mut Wire, index: u32, name: &str) -> Result<(), WireError> {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes = vec![LinkAttribute::IfName(name.to_owned())];
+    wire.ask(0, RouteNetlinkMessage::SetLink(message))
 }
 
 /// Plugs the near end of a cable into a bridge.

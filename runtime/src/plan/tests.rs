@@ -451,6 +451,8 @@ fn spoil(dice: &mut Dice, launch: &mut Launch, c: &mut Container) -> &'static st
                 host_port: 0,
                 port: dice.of(&[0, 80]),
                 protocol: Protocol::Tcp,
+                more: 0,
+                is_floating: false,
             };
             c.network = Network::Bridge { publish: vec![port] };
             "container.network.publish[0]"

@@ -178,7 +178,14 @@ fn published_ports_and_names_of_the_first_are_those_of_all() {
             let mut stage = Stage::set().await;
             let image = Image::of(&stage);
             let (host_port, port, protocol) = (8080, 80, Protocol::Tcp);
-            let publish = vec![Publish { host_ip: None, host_port, port, protocol }];
+            let publish = vec![Publish {
+                host_ip: None,
+                host_port,
+                port,
+                protocol,
+                more: 0,
+                is_floating: false,
+            }];
             let bridge = |container: &mut Container| {
                 container.network = Network::Bridge { publish };
                 container.hostname = Some("front".into());

@@ -155,7 +155,7 @@ pub(crate) fn network(tag: &str) -> Bridge {
 }
 
 pub(crate) fn tcp(host_port: u16, port: u16) -> Publish {
-    Publish { host_ip: None, host_port, port, protocol: Protocol::Tcp }
+    Publish { host_ip: None, host_port, port, protocol: Protocol::Tcp, more: 0, is_floating: false }
 }
 
 pub(crate) fn udp(host_port: u16, port: u16) -> Publish {

@@ -68,8 +68,14 @@ impl Ground {
             None => script("t", SCRIPT),
             Some(image) if matches!(self.kind, Kind::Ahead) => image.script("t", SCRIPT, |_| {}),
             Some(image) => image.script("t", SCRIPT, |container| {
-                let port =
-                    Publish { host_ip: None, host_port: 8080, port: 80, protocol: Protocol::Tcp };
+                let port = Publish {
+                    host_ip: None,
+                    host_port: 8080,
+                    port: 80,
+                    protocol: Protocol::Tcp,
+                    more: 0,
+                    is_floating: false,
+                };
                 container.network = Network::Bridge { publish: vec![port] };
                 container.mounts.push(Mount::Volume {
                     name: "data".into(),

@@ -103,8 +103,15 @@ fn rich() -> Option<JobSpec> {
     let (some_ms, retries) = (Some(1000), Some(3));
     let (interval_ms, timeout_ms, start_period_ms) = (some_ms, some_ms, some_ms);
     let test = None;
-    task.health =
-        Some(HealthSpec { test, interval_ms, timeout_ms, start_period_ms, retries, spares: true });
+    task.health = Some(HealthSpec {
+        test,
+        interval_ms,
+        timeout_ms,
+        start_period_ms,
+        retries,
+        spares: true,
+        start_interval_ms: interval_ms,
+    });
     task.time_limit_ms = Some(5000);
     Some(spec)
 }

@@ -12,7 +12,7 @@ pub(super) mod remote;
 
 use std::net::IpAddr;
 
-use gossip_core::container::{architecture_of, normalize_path};
+use gossip_core::container::{MacAddress, architecture_of, normalize_path};
 use gossip_core::moment::WallTime;
 use gossip_core::schedule::Schedule;
 use runtime::net::{dnsmasq_servers, xtables_matches};
@@ -48,6 +48,7 @@ pub(super) fn seeds() -> Vec<Input> {
         (Kind::Cron, "0 0 1-7 * */7"),
         (Kind::Cron, "10 0/15 * * JAN-NOV *"),
         (Kind::Cron, "@daily"),
+        (Kind::MacAddress, "02:42:c0:A8:01:35"),
         (Kind::Dnsmasq, "server = 192.0.2.1 # office\nserver=/corp/192.0.2.2\n"),
         (Kind::Dnsmasq, "resolv-file=/run/upstream\nserver=2001:db8::1#53\n"),
     ];
@@ -144,6 +145,13 @@ pub(super) fn platform(text: &str) -> Result<Fate, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._".contains(&byte));
     ensure(is_plain && text.split('/').count() <= 3, "a malformed platform is accepted")?;
     ensure(architecture_of(&format!("windows/{text}")).is_none(), "another OS is accepted")?;
+    Ok(Fate::Taken)
+}
+
+pub(super) fn mac_address(text: &str) -> Result<Fate, String> {
+    let Ok(mac) = text.parse::<MacAddress>() else { return Ok(Fate::Refused) };
+    ensure(mac.to_string() == text.to_lowercase().replace('-', ":"), "the address has changed")?;
+    ensure(mac.octets()[0] & 1 == 0, "a multicast address is accepted")?;
     Ok(Fate::Taken)
 }
 

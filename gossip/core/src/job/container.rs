@@ -6,8 +6,10 @@
 
 mod error;
 mod hooks;
+mod lan;
 mod mount;
 mod networking;
+mod ports;
 mod project_volume;
 mod provided;
 mod root;
@@ -15,7 +17,6 @@ mod share;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +26,10 @@ use crate::job::object_ref::check_object_name;
 pub use error::BadContainer;
 use error::{absolute, plain};
 pub use hooks::{Hook, Hooks};
+pub use lan::{Lan, LanEndpoint, MacAddress};
 pub use mount::{DeviceSpec, MountOptions, MountSpec, TIME_ZONE_FILES, normalize_path};
-pub use networking::{
-    DEFAULT_NETWORK, IngressPort, Networking, Route, Tls, check_dns_name, check_network,
-};
+pub use networking::{DEFAULT_NETWORK, Networking, Route, Tls, check_dns_name, check_network};
+pub use ports::{IngressPort, PortSpan, PortSpec};
 pub use project_volume::ProjectVolume;
 pub use provided::{ApiAccess, LivePaths, Provided, ProvidedMount, ReplicaField, SHIPPED_NAME};
 pub use root::{
@@ -155,22 +156,6 @@ pub enum NetworkSpec {
     Job(String),
 }
 
-/// A port of the node that leads into a container.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct PortSpec {
-    /// At this address of the node; at all where none is given.
-    #[serde(default)]
-    pub host_ip: Option<IpAddr>,
-    /// The node's port; with 0 it chooses one of its pool `port`.
-    pub host: u16,
-    /// The container's port.
-    pub container: u16,
-    /// UDP instead of TCP.
-    #[serde(default)]
-    pub udp: bool,
-}
-
 impl ContainerSpec {
     /// A container with the defaults of everything.
     pub fn new(root: RootSpec, argv: Vec<String>) -> Self {
@@ -244,6 +229,7 @@ impl ContainerSpec {
         if let Some(port) = self.ports.iter().find(|port| port.container == 0) {
             return Err(BadContainer::Port { host: port.host, container: port.container });
         }
+        ports::check_ranges(self.published_ports()).map_err(BadContainer::Networking)?;
         self.names.check()?;
         let is_node = |host: &HostSpec| host.address.is_none();
         if self.network == NetworkSpec::None && self.names.hosts.iter().any(is_node) {
@@ -274,6 +260,11 @@ impl ContainerSpec {
         self.group_add.iter().try_for_each(|name| plain("group-add", name))?;
         self.cap_add.iter().try_for_each(|name| plain("cap-add", name))?;
         self.cap_drop.iter().try_for_each(|name| plain("cap-drop", name))
+    }
+
+    /// Its plain ports, and then its ingress ports.
+    pub fn published_ports(&self) -> impl Iterator<Item = PortSpec> {
+        self.ports.iter().cloned().chain(self.networking.ingress.iter().map(PortSpec::from))
     }
 
     /// Whether a mount has this target.
@@ -345,13 +336,27 @@ mod tests {
                 "names.hosts",
             ),
             (
-                |c| c.ports = vec![PortSpec { host_ip: None, host: 1, container: 0, udp: false }],
+                |c| {
+                    c.ports = vec![PortSpec {
+                        host_ip: None,
+                        host: 1,
+                        container: 0,
+                        udp: false,
+                        count: 1,
+                    }]
+                },
                 "ports",
             ),
             (
                 |c| {
                     c.network = NetworkSpec::Host;
-                    c.ports = vec![PortSpec { host_ip: None, host: 1, container: 1, udp: false }];
+                    c.ports = vec![PortSpec {
+                        host_ip: None,
+                        host: 1,
+                        container: 1,
+                        udp: false,
+                        count: 1,
+                    }];
                 },
                 "ports",
             ),

@@ -23,6 +23,9 @@ pub fn program_of(line: &str) -> Option<&str> {
 /// Between two checks where nothing else is said, milliseconds.
 pub const INTERVAL_MS: u64 = 30_000;
 
+/// Between two checks of the start period where nothing else is said, unless the interval is shorter.
+const START_INTERVAL_MS: u64 = 5000;
+
 /// How long one check may take where nothing else is said, milliseconds.
 pub const TIMEOUT_MS: u64 = 30_000;
 
@@ -72,6 +75,9 @@ pub struct HealthSpec {
     /// Whether a service's task that is not well goes on: then it is merely not ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spares: bool,
+    /// Between two checks of the start period, until one succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_interval_ms: Option<u64>,
 }
 
 /// What a check runs, inside the task and with its rights. Exit code 0 means well.
@@ -140,6 +146,8 @@ pub struct Check {
     pub timeout_ms: u64,
     /// For how long failures do not count, milliseconds.
     pub start_period_ms: u64,
+    /// The interval during that time, until a check succeeds.
+    pub start_interval_ms: u64,
     /// How many failures in a row count.
     pub retries: u32,
 }
@@ -258,9 +266,12 @@ impl HealthSpec {
         let or = |own: Option<u64>, theirs: fn(&HealthSpec) -> Option<u64>, usual: u64| {
             own.or_else(|| image.and_then(theirs)).unwrap_or(usual)
         };
+        let interval_ms = or(self.interval_ms, |it| it.interval_ms, INTERVAL_MS);
+        let usual = START_INTERVAL_MS.min(interval_ms);
         Some(Check {
             probe,
-            interval_ms: or(self.interval_ms, |it| it.interval_ms, INTERVAL_MS),
+            interval_ms,
+            start_interval_ms: or(self.start_interval_ms, |own| own.start_interval_ms, usual),
             timeout_ms: or(self.timeout_ms, |it| it.timeout_ms, TIMEOUT_MS),
             start_period_ms: or(self.start_period_ms, |it| it.start_period_ms, 0),
             retries: self.retries.or_else(|| image?.retries).unwrap_or(RETRIES),
@@ -270,7 +281,8 @@ impl HealthSpec {
     /// What runs where this is about readiness.
     pub fn as_readiness(&self) -> Option<Check> {
         let (interval_ms, start_period_ms) = (Some(READY_INTERVAL_MS), Some(READY_DEADLINE_MS));
-        self.over(Some(&Self { interval_ms, start_period_ms, ..Self::default() }))
+        let check = self.over(Some(&Self { interval_ms, start_period_ms, ..Self::default() }))?;
+        Some(Check { start_interval_ms: check.interval_ms, ..check })
     }
 
     /// [`Self::check`] for that: no image says how it is asked.
@@ -295,6 +307,7 @@ impl HealthSpec {
             ("interval", self.interval_ms, INTERVAL_MS_MIN),
             ("timeout", self.timeout_ms, 1),
             ("start period", self.start_period_ms, 0),
+            ("start interval", self.start_interval_ms, INTERVAL_MS_MIN),
         ] {
             if let Some(time) = time.filter(|time| !(least..=TIME_MS_MAX).contains(time)) {
                 return bad(format!("the {name} of {time} ms must be {least} ms to one day"));

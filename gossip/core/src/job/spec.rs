@@ -8,6 +8,7 @@ mod error;
 mod extension;
 mod framework;
 mod group;
+mod host_needs;
 mod host_paths;
 mod loss;
 mod marathon;
@@ -40,6 +41,7 @@ pub use framework::{
     job_name,
 };
 pub use group::{GroupSpec, NEIGHBOURS_MAX};
+pub use host_needs::{HostNeed, UnmetNeed};
 pub use loss::{Heal, OnLoss, RERUNS_MAX};
 pub use marathon::{AppPort, Backoff, HostPort, MarathonTask};
 pub use program::Program;
@@ -469,7 +471,10 @@ impl JobSpec {
 
     /// Whether a copy may run on a second node beside the first, and does the same there.
     pub fn may_run_twice(&self) -> bool {
-        self.on_loss == OnLoss::Replace && self.may_move()
+        let mut networking = self.groups.iter().filter_map(GroupSpec::networking);
+        self.on_loss == OnLoss::Replace
+            && self.may_move()
+            && networking.all(|own| own.lans.is_empty())
     }
 
     /// Whether a copy does the same on another node.

@@ -29,6 +29,7 @@ use crate::protocol::witnesses::Votes;
 use crate::replica::bid_round::Round;
 use crate::replica::log::Coverage;
 use crate::replica::object::{ObjectChange, ObjectId, ObjectKeys, ObjectUpdate};
+use crate::spec::UnmetNeed;
 use crate::volume::Copies;
 
 /// The feature level: which of the rules that all members must follow alike this build knows.
@@ -114,6 +115,9 @@ pub struct NodeCard {
     /// What the cluster uses and this host lacks.
     #[serde(default, skip_serializing_if = "<[Lack]>::is_empty")]
     pub lacks: Box<[Lack]>,
+    /// What the cluster's jobs would need here and cannot get.
+    #[serde(default, skip_serializing_if = "<[UnmetNeed]>::is_empty")]
+    pub unmet: Box<[UnmetNeed]>,
     /// Its end of the cluster network, if it can have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Box<crate::overlay::OverlayCard>>,
@@ -161,6 +165,7 @@ impl NodeCard {
             reservations: ResourceSet::default(),
             listeners: BTreeMap::new(),
             lacks: Box::default(),
+            unmet: Box::default(),
             overlay: None,
             mirror_port: None,
             witness: false,

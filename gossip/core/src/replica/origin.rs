@@ -62,6 +62,7 @@ pub fn drill_obstacle(task: &TaskSpec, has_filter: bool) -> Option<String> {
     let reason = match task.run.container() {
         None => "is not a container",
         Some(own) if own.network == NetworkSpec::Host => "uses the host's network",
+        Some(own) if !own.networking.lans.is_empty() => "is on the LAN",
         Some(own) if !own.trust.is_empty() => "has privileges on its host",
         Some(own) if own.network == NetworkSpec::Bridge && !has_filter => {
             "is on a node without the cluster network"

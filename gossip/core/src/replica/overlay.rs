@@ -145,6 +145,9 @@ pub struct NetworkSettings {
     /// The ranges of its fixed addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub subnets: Vec<Ipv4Net>,
+    /// Set for a macvlan network, which has no `subnets`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lan: Option<crate::container::Lan>,
 }
 
 /// The IPv4 range of the cluster network.

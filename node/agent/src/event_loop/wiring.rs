@@ -116,6 +116,8 @@ pub(super) fn start(parts: &Parts, stock: mpsc::Sender<Stock>) {
     let requirements =
         Box::pin(crate::monitoring::requirements::run(parts.agent.clone(), parts.backups.clone()));
     tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(requirements));
+    let host_needs = Box::pin(crate::jobs::host_needs::run(parts.agent.clone()));
+    tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(host_needs));
     let reboots = Box::pin(crate::maintenance::run(parts.agent.clone()));
     tracker.spawn(parts.agent.stop.clone().run_until_cancelled_owned(reboots));
     kubernetes::start(&parts.kubernetes);

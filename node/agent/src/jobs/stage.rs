@@ -16,6 +16,7 @@ use crate::access::Principal;
 use crate::error::validation::{bad, check, check_values};
 use crate::error::{ServiceError, refusal};
 use crate::images::manage;
+use crate::network::settle_lans;
 use crate::objects::versions;
 use crate::store::Commit;
 
@@ -42,6 +43,7 @@ impl JobManager {
     ) -> Result<(), ServiceError> {
         self.agent.check_job(principal, &mut spec).await?;
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, None).await?);
+        commit.notices.extend(settle_lans(&self.network, &mut spec).await?);
         take(&mut spec, None);
         check(&spec)?;
         check_values(&spec)?;
@@ -117,6 +119,7 @@ impl JobManager {
             );
         }
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, Some(&old)).await?);
+        commit.notices.extend(settle_lans(&self.network, &mut spec).await?);
         take(&mut spec, Some(&old));
         check(&spec)?;
         check_values(&spec)?;
@@ -203,6 +206,7 @@ impl JobManager {
             .look(move |core, _| Some(core.state().spec_of(&job)?.1.clone()))
             .await?;
         commit.notices.extend(super::mesos::stage(&self.agent, &mut spec, old.as_ref()).await?);
+        commit.notices.extend(settle_lans(&self.network, &mut spec).await?);
         host_paths::settle(self, old.as_ref().map(|old| (job, old)), &mut spec).await?;
         crate::network::check_conflicts(&self.network, &spec).await?;
         check_project(self, &spec).await?;

@@ -80,7 +80,8 @@ async fn check_port(
     };
     let needs = port.published.iter().flat_map(|number| Need::ingress(*number, port.udp));
     admit(kubernetes, principal, object, needs.collect()).await?;
-    let open = |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp };
+    let open =
+        |it: &u16| IngressPort { published: *it, target: port.target, udp: port.udp, count: 1 };
     let wanted =
         Networking { ingress: port.published.iter().map(open).collect(), ..Networking::default() };
     check_entrances(

@@ -37,16 +37,28 @@ impl Attachments {
             let networking = self.0.get(&it.id.slot.job)?;
             let namespace = &core.state().spec_of(&it.id.slot.job)?.1.namespace;
             let is_allowed =
-                networking.as_ref().is_some_and(|it| !is_internal(core, it, namespace));
+                networking.as_ref().is_some_and(|it| !lacks_bridge_route(core, it, namespace));
             Some((naming::task_id(&it.id, it.restarts)?, is_allowed))
         });
         own.collect()
     }
 }
 
+fn are_all(
+    core: &Core,
+    own: &Networking,
+    namespace: &str,
+    test: fn(NetworkSettings) -> bool,
+) -> bool {
+    own.networks_in(namespace).iter().all(|name| core.state().value(name).is_some_and(test))
+}
+
 /// Whether all of these networks are internal.
 pub(super) fn is_internal(core: &Core, networking: &Networking, namespace: &str) -> bool {
-    let is_internal =
-        |name| core.state().value(name).is_some_and(|it: NetworkSettings| it.internal);
-    networking.networks_in(namespace).iter().all(is_internal)
+    are_all(core, networking, namespace, |settings| settings.internal)
+}
+
+/// Whether none of these networks leads outside through the node. A LAN has its own gateway.
+pub(super) fn lacks_bridge_route(core: &Core, networking: &Networking, namespace: &str) -> bool {
+    are_all(core, networking, namespace, |settings| settings.internal || settings.lan.is_some())
 }

@@ -1,6 +1,6 @@
 //! The operations on networks, services and the overlay's settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::DEFAULT_NETWORK;
 use gossip_core::object::{Kind, ObjectName};
@@ -26,6 +26,7 @@ use crate::host::clock::wall_now;
 use crate::objects::references::{not_found, permitted_name};
 use crate::objects::{retention, values};
 use crate::store::Reader;
+use crate::store::admission::Need;
 use crate::usage::Usage;
 
 /// Values of `--network` that are no networks.
@@ -71,14 +72,11 @@ impl NetworkManager {
     ) -> Result<Accepted, ServiceError> {
         request.check().map_err(ServiceError::invalid)?;
         let name = permitted_name(principal, Kind::Network, &request.name)?;
-        let (wanted, settings) = (
-            name.clone(),
-            NetworkSettings {
-                internal: request.internal,
-                labels: request.labels,
-                subnets: request.subnets,
-            },
-        );
+        if request.lan.is_some() {
+            let need = Need::Admin("a macvlan network puts containers on the LAN".to_owned());
+            self.agent.admission(principal, |rules| rules.change([need])).await??;
+        }
+        let (wanted, settings) = (name.clone(), request.settings());
         let create = move |core: &Core| {
             if MODES.contains(&wanted.name.as_str())
                 || core.state().value::<NetworkSettings>(&wanted).is_some()
@@ -273,11 +271,11 @@ fn network(core: &Core, name: &ObjectName) -> Result<NetworkView, ServiceError> 
 
 /// All networks that were created or are in use, and `default`.
 fn networks(core: &Core, default: ObjectName) -> BTreeMap<(String, String), NetworkView> {
-    let entry = |name: &ObjectName, NetworkSettings { internal, labels, subnets }| {
+    let entry = |name: &ObjectName, NetworkSettings { internal, labels, subnets, lan }| {
         let (namespace, name) = (name.namespace.clone(), name.name.clone());
         (
             (namespace.clone(), name.clone()),
-            NetworkView { name, namespace, internal, labels, subnets, jobs: Vec::new() },
+            NetworkView { name, namespace, internal, labels, subnets, lan, jobs: Vec::new() },
         )
     };
     let stored = core.state().values(Kind::Network).chain([(&default, NetworkSettings::default())]);
@@ -301,6 +299,7 @@ fn service_view(entry: Entry, forbidden: &Forbidden, status: Option<&Status>) ->
         port: route.port,
         tls: route.tls.as_ref().map(ToString::to_string),
     }));
+    let lans = BTreeSet::from_iter(entry.replicas.iter().flat_map(|own| own.lan_addresses.clone()));
     let endpoints = entry.replicas.into_iter().map(|it| EndpointView {
         task: format!("{}.{}", it.job_name, it.start.index),
         ready: status.map_or(it.readiness != runtime::net::overlay::Readiness::No, |status| {
@@ -314,6 +313,7 @@ fn service_view(entry: Entry, forbidden: &Forbidden, status: Option<&Status>) ->
     let ports = entry.ingress.iter().map(|it| PortView {
         published: it.published,
         target: it.target,
+        count: (it.count > 1).then_some(it.count),
         protocol: if it.udp { "udp" } else { "tcp" }.to_owned(),
         open_on: status
             .and_then(|status| status.open.get(&(protocol(it.udp), it.published)).cloned())
@@ -332,6 +332,7 @@ fn service_view(entry: Entry, forbidden: &Forbidden, status: Option<&Status>) ->
         routes,
         address: entry.address,
         endpoints,
+        lan_addresses: lans.into_iter().collect(),
         name: entry.name,
         namespace: entry.namespace,
     }

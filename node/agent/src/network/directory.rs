@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, OnceLock};
 
-use gossip_core::container::{ContainerSpec, IngressPort, Networking, Route, Tls};
+use gossip_core::container::{ContainerSpec, IngressPort, Networking, PortSpan, Route, Tls};
 use gossip_core::fact::{Claim, ClaimState};
 use gossip_core::health::HealthState;
 use gossip_core::id::{ContentHash, JobId, NodeId};
@@ -45,7 +45,7 @@ pub(super) struct Directory {
     pub(super) own_report: Option<OverlayReport>,
     /// The members' own networks inside the range.
     pub(super) excluded: Vec<Ipv4Net>,
-    pub(super) plain_ports: BTreeSet<(runtime::Protocol, u16)>,
+    pub(super) plain_ports: Vec<runtime::Publish>,
     pub(super) floating: floating::Addresses,
     pub(super) has_tasks: bool,
     pub(super) peers: Vec<Member>,
@@ -121,8 +121,9 @@ pub(super) struct Replica {
     pub(super) is_local: bool,
     /// The spec that it runs, if it is a Kubernetes pod.
     pub(super) pod_version: Option<ContentHash>,
-    /// Whether it is a pod that is being stopped for good.
-    pub(super) is_terminating: bool,
+    /// Whether its Service has it until it has ended, also once it was withdrawn.
+    pub(super) stays_listed: bool,
+    pub(super) lan_addresses: Vec<Ipv4Addr>,
 }
 
 /// The first container of the job that is in the overlay.
@@ -263,7 +264,8 @@ pub(super) fn replicas(
             Some(Replica {
                 is_local: *node == me,
                 pod_version: is_pod.then_some(claim.generation.spec),
-                is_terminating,
+                stays_listed: false,
+                lan_addresses: container.networking.lans.values().map(|own| own.address).collect(),
                 start: Leaving::of(claim),
                 fixed: attached
                     .filter(|_| *node == me)
@@ -271,7 +273,10 @@ pub(super) fn replicas(
                     .unwrap_or_default(),
                 is_internal: *node == me
                     && attached.is_none_or(|it| is_internal(core, it, &spec.namespace)),
-                is_direct: *node == me && spec.project().is_some(),
+                // It would answer a client on its LAN through that interface.
+                is_direct: *node == me
+                    && spec.project().is_some()
+                    && container.networking.lans.is_empty(),
                 links: links
                     .map(|(alias, name)| (alias.to_lowercase(), name.to_lowercase()))
                     .collect(),
@@ -358,7 +363,7 @@ fn job_entries(
 #[derive(Default)]
 pub(super) struct Taken {
     pub(super) addresses: BTreeSet<Ipv4Addr>,
-    ports: BTreeSet<(u16, bool)>,
+    ports: Vec<PortSpan>,
     /// A host belongs to one namespace, and each of its exact paths and prefixes to one job.
     hosts: BTreeMap<String, (String, BTreeSet<(String, bool)>)>,
 }
@@ -418,9 +423,12 @@ impl Entry {
     ) {
         self.ports.extend(networking.ingress.iter().map(|it| (it.target, it.udp)));
         self.ports.extend(networking.routes.iter().map(|it| (it.port, false)));
-        self.ingress.extend(
-            networking.ingress.iter().filter(|it| taken.ports.insert((it.published, it.udp))),
-        );
+        for port in &networking.ingress {
+            if !taken.ports.iter().any(|other| other.overlaps(port.host_span())) {
+                taken.ports.push(port.host_span());
+                self.ingress.push(*port);
+            }
+        }
         for route in &networking.routes {
             let first = || (self.namespace.clone(), BTreeSet::new());
             let (owner, paths) = taken.hosts.entry(route.host.clone()).or_insert_with(first);

@@ -2,14 +2,14 @@
 //!
 //! The daemons choose the holder on the LAN itself. Each node reports the outcome on its card.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use axum::Json;
 use futures::future::join_all;
 use gossip_core::condition::NodeCondition;
-use gossip_core::fact::NodeCard;
+use gossip_core::fact::{ClaimState, NodeCard};
 use gossip_core::id::NodeId;
 use gossip_core::overlay::{FloatingAddress, FloatingState};
 use gossip_core::watch::{Cause, Opinion};
@@ -23,6 +23,7 @@ use starling_core::view::Listing;
 use tokio::time::timeout;
 
 use super::NetworkManager;
+use super::directory::container;
 use crate::access::Principal;
 use crate::error::{ErrorKind, Gone, ServiceError};
 use crate::host::clock::wall_now;
@@ -41,7 +42,8 @@ const HELD_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     all: BTreeMap<Ipv4Addr, Vec<Member>>,
-    own: Standing,
+    /// This node's rank for each.
+    own: BTreeMap<Ipv4Addr, Rank>,
     /// It has lost all of two or more peers, or the tie-breaker's vote, so another holder is likelier to serve.
     is_alone: bool,
     /// They are the original cluster's.
@@ -82,33 +84,89 @@ impl Standing {
     }
 }
 
+/// The lowest is the best holder. Through another node, a service would not see its clients' addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    standing: Standing,
+    lacks_service: bool,
+}
+
+/// The service that an address follows.
+#[derive(Default)]
+struct Followed {
+    nodes: BTreeSet<NodeId>,
+    /// Whether it has a port on that address, which no other node could serve.
+    is_bound: bool,
+}
+
+impl Followed {
+    /// Prefers a service with a port on the address, then one on a web port, and then the oldest.
+    fn of(core: &Core, address: Ipv4Addr) -> Self {
+        let state = core.state();
+        let candidates = state.services().filter_map(|(job, spec)| {
+            let (group, own) = spec.groups.first().zip(container(spec))?;
+            let is_bound = own.ports.iter().any(|port| port.host_ip == Some(address.into()));
+            let ingress = &own.networking.ingress;
+            let is_web = ingress.iter().any(|port| matches!(port.published, 80 | 443));
+            let is_direct =
+                !ingress.is_empty() && spec.project().is_some() && group.count == 1 && !spec.global;
+            (is_bound || is_direct).then_some((
+                !is_bound,
+                !is_web,
+                state.job(job)?.submitted,
+                job,
+                &group.name,
+            ))
+        });
+        let Some((is_unbound, _, _, job, group)) = candidates.min() else { return Self::default() };
+        let running = state.claims_in(*job, group).filter(|(node, claim)| {
+            claim.state == ClaimState::Running && !core.is_superseded(node, claim)
+        });
+        Self { nodes: running.map(|(node, _)| *node).collect(), is_bound: !is_unbound }
+    }
+
+    fn rank(&self, core: &Core, node: &NodeId, card: &NodeCard) -> Option<Rank> {
+        let (standing, has_service) = (Standing::of(core, node, card)?, self.nodes.contains(node));
+        let is_needed = self.is_bound && has_service && standing != Standing::CutOff;
+        Some(Rank {
+            standing: if is_needed { Standing::Fit } else { standing },
+            lacks_service: !has_service,
+        })
+    }
+}
+
 #[derive(Debug)]
 struct Member {
     name: String,
     state: FloatingState,
     is_lost: bool,
-    standing: Option<Standing>,
+    rank: Option<Rank>,
 }
 
 impl Addresses {
     pub(super) fn of(core: &Core) -> Self {
         let (state, me) = (core.state(), core.me());
-        let members = |address: Ipv4Addr| {
+        let (mut all, mut own) = (BTreeMap::new(), BTreeMap::new());
+        for address in state.floating_addresses() {
+            let followed = Followed::of(core, address);
             let member = |(node, card): (&NodeId, &NodeCard)| {
                 let own =
                     card.overlay.as_ref()?.floating.iter().find(|own| own.address == address)?;
-                let (is_lost, standing) = (core.is_lost(node), Standing::of(core, node, card));
-                Some(Member { name: card.name.clone(), state: *own, is_lost, standing })
+                let (is_lost, rank) = (core.is_lost(node), followed.rank(core, node, card));
+                Some(Member { name: card.name.clone(), state: *own, is_lost, rank })
             };
-            (address, state.nodes().filter_map(member).collect())
-        };
+            all.insert(address, state.nodes().filter_map(member).collect());
+            own.extend(
+                state.node(&me).and_then(|card| Some((address, followed.rank(core, &me, card)?))),
+            );
+        }
         let lost = state.nodes().filter(|(node, _)| core.is_lost(node)).count();
         Self {
             is_alone: lost + 1 == state.nodes().count()
                 && (lost > 1 || core.has_won_tie() == Some(false)),
-            all: state.floating_addresses().map(members).collect(),
             is_drill: state.is_drill(),
-            own: state.node(&me).and_then(|card| Standing::of(core, &me, card)).unwrap_or_default(),
+            all,
+            own,
         }
     }
 
@@ -118,14 +176,22 @@ impl Addresses {
 
     pub(super) fn plan(&self) -> Vec<Floating> {
         let wish = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
-            let leaving = members.iter().filter(|member| member.standing > Some(self.own));
-            let leaving = leaving.map(|member| member.state.mac).collect();
-            let is_preferred = !self.is_alone
-                && members
-                    .iter()
-                    .filter_map(|member| member.standing)
-                    .all(|other| other >= self.own);
-            Floating { address: *address, is_preferred, leaving }
+            let own = self.own.get(address).copied().unwrap_or_default();
+            let ranked = || members.iter().filter_map(|member| Some((member.rank?, member.state)));
+            // Two nodes that both believe to have the service must not keep taking it from each other.
+            let leaving = ranked().filter(|(rank, state)| {
+                rank.standing > own.standing || (*rank > own && state.holds)
+            });
+            Floating {
+                address: *address,
+                is_preferred: !self.is_alone
+                    && ranked().all(|(rank, _)| rank.standing >= own.standing),
+                leaving: leaving.map(|(_, state)| state.mac).collect(),
+                successors: ranked()
+                    .filter(|(rank, _)| *rank < own)
+                    .map(|(_, state)| state.mac)
+                    .collect(),
+            }
         };
         self.all.iter().filter(|_| !self.is_drill).map(wish).collect()
     }

@@ -28,7 +28,9 @@ const REPLICATED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5)
 struct Facts {
     namespace: String,
     number: Option<u16>,
+    /// Whether it needs no route through the bridge.
     is_internal: bool,
+    floating: Vec<Ipv4Addr>,
     is_replicated: bool,
     /// Whether a NetworkPolicy or a drill may restrict it. It must then not start with the bridge alone.
     is_restricted: bool,
@@ -54,6 +56,12 @@ pub(crate) async fn provide(
         // A service may outlive the start of the first container.
         Place::Process(it) => it.home.is_some() && (has_name_server || !launch.is_batch),
     };
+    if !networking.lans.is_empty() {
+        hub.lans.starts.notify_one();
+        if let Some(why) = &hub.obstacle {
+            return Err(format!("this node cannot put a container on the LAN: {why}"));
+        }
+    }
     if !is_concerned || hub.obstacle.is_some() {
         return Ok(());
     }
@@ -62,8 +70,9 @@ pub(crate) async fn provide(
     let look = move |reader: Reader<'_>| {
         let core = reader.core;
         let namespace = core.state().spec(&hash).map(|it| it.namespace.clone()).unwrap_or_default();
-        let is_internal = super::attachments::is_internal(core, &asked, &namespace);
+        let is_internal = super::attachments::lacks_bridge_route(core, &asked, &namespace);
         Facts {
+            floating: core.state().floating_addresses().collect(),
             namespace,
             number: core.allocations().get(&id).and_then(|it| it.claim.address),
             is_internal,
@@ -78,6 +87,13 @@ pub(crate) async fn provide(
     let facts = manager.agent.store.read(look).await.map_err(|gone| gone.to_string())?;
     if !launch.is_batch || matches!(request.place, Place::Container(_)) {
         update(manager).await.map_err(|gone| gone.to_string())?;
+    }
+    if let Place::Container(own) = &mut request.place
+        && let Network::Bridge { publish } = &mut own.network
+    {
+        for port in publish {
+            port.is_floating = facts.floating.iter().any(|own| port.host_ip == Some((*own).into()));
+        }
     }
     let seen = locked(&hub.seen).clone();
     match &mut request.place {

@@ -6,14 +6,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use gossip::Transport;
-use gossip_core::container::{IngressPort, Tls};
+use gossip_core::container::Tls;
 use gossip_core::object::{Body, Kind};
 use gossip_core::sign::Key;
+use runtime::Protocol;
 use runtime::net::overlay::{self, HttpRoute, Ingress, Peer, Plan, Readiness};
-use runtime::{Protocol, Publish};
 
 use super::directory::{Directory, Entry, Member, Replica};
 use super::{Leaving, NetworkManager, acme, locked};
+use crate::host::launch::request::publish;
 use crate::objects::StoredValue;
 use crate::store::host;
 use crate::store::layouts::ProjectName;
@@ -133,18 +134,16 @@ pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay
         address: it.address,
         hostname: it.hostname.clone(),
         networks: it.networks.clone(),
-        readiness: if withdrawn.contains(&it.start) { Readiness::No } else { it.readiness },
+        readiness: if !it.stays_listed && withdrawn.contains(&it.start) {
+            Readiness::No
+        } else {
+            it.readiness
+        },
         resolvers: it.resolvers.clone(),
         is_internal: it.is_internal,
         links: it.links.clone(),
         fixed: it.fixed.clone(),
         is_direct: it.is_direct,
-    };
-    let publish = |it: &IngressPort| Publish {
-        host_ip: None,
-        host_port: it.published,
-        port: it.target,
-        protocol: protocol(it.udp),
     };
     overlay::Service {
         name: entry.name.clone(),
@@ -154,7 +153,7 @@ pub(super) fn described(entry: &Entry, withdrawn: &BTreeSet<Leaving>) -> overlay
         aliases: entry.aliases.clone(),
         alias_networks: entry.alias_networks.clone(),
         ports: entry.ports.iter().map(|(port, is_udp)| (protocol(*is_udp), *port)).collect(),
-        ingress: entry.ingress.iter().map(publish).collect(),
+        ingress: entry.ingress.iter().map(|port| publish(&port.into())).collect(),
         replicas: entry.replicas.iter().map(replica).collect(),
         selection: entry.selection.clone(),
     }

@@ -73,6 +73,7 @@ pub(super) fn entries(
                         published: *it,
                         target: port.target,
                         udp: port.udp,
+                        count: 1,
                     })
                 })
                 .collect(),
@@ -119,11 +120,10 @@ pub(super) fn proxied(
 fn member(pod: &Pod<'_>, name: &str, service: &services::Endpoint) -> Replica {
     let mut replica = pod.replica.clone();
     // Peers discover each other through a headless Service, so it prefers no ready pod to another.
-    if (service.publishes_not_ready && !replica.is_terminating)
-        || (service.is_headless && replica.readiness != Readiness::No)
-    {
+    if service.publishes_not_ready || (service.is_headless && replica.readiness != Readiness::No) {
         replica.readiness = Readiness::Yes;
     }
+    replica.stays_listed = service.publishes_not_ready;
     let subdomain = pod.spec.labels.get(services::SUBDOMAIN_LABEL);
     if replica.hostname.is_none() || subdomain.is_none_or(|subdomain| subdomain != name) {
         replica.hostname = Some(replica.address.to_string().replace('.', "-"));

@@ -2,6 +2,10 @@
 //!
 //! Invariant: subnets do not overlap, so that a node's router needs only one routing table.
 
+pub(super) mod lans;
+
+use std::net::Ipv4Addr;
+
 use gossip_core::container::Networking;
 use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{Ipv4Net, NetworkSettings};
@@ -57,7 +61,10 @@ pub(crate) fn check_addresses(
     let overlay = Subnet::around(range.base(), range.prefix());
 
     let usable = ranges(core, own, &spec.namespace);
-    for address in own.addresses.values() {
+    for (name, address) in &own.addresses {
+        if lans::lan_of(core, name, &spec.namespace).is_some() {
+            continue;
+        }
         let has_it = |other: &JobSpec| {
             other
                 .groups
@@ -83,15 +90,13 @@ pub(crate) fn check_addresses(
             }
             _ => continue,
         };
-        let complaint = Complaint::new(
-            "bad_address",
-            format!("{} cannot have the address {address}", spec.reference()),
-        );
-        return Err(ServiceError::conflict(
-            complaint
-                .because(why)
-                .hint("change the address or the subnet, or use the service's name"),
-        ));
+        let hint = "change the address or the subnet, or use the service's name";
+        return Err(bad_address(spec, *address, &why).hint(hint));
     }
     Ok(())
+}
+
+fn bad_address(spec: &JobSpec, address: Ipv4Addr, why: &str) -> ServiceError {
+    let message = format!("{} cannot have the address {address}", spec.reference());
+    ServiceError::conflict(Complaint::new("bad_address", message).because(why))
 }

@@ -67,6 +67,7 @@ impl ComposeText {
                 .or(view.summary.copies)
                 .unwrap_or(1),
             layout: &view.layout,
+            facilities: &view.facilities,
             ..Site::new(&view.summary.namespace, &home, check_flags)
         };
         let stack = project

@@ -17,6 +17,7 @@ use super::inventory::ProjectName;
 use crate::access::Principal;
 use crate::error::ServiceError;
 use crate::host::paths::is_provided;
+use crate::jobs::host_needs;
 use crate::store::Reader;
 
 pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> Impact {
@@ -109,13 +110,13 @@ impl Projects {
         query: ImpactQuery,
         backups: fn(&Core, WallTime) -> BackupStatus,
     ) -> Result<Impact, ServiceError> {
-        let caller = principal.clone();
+        let (caller, planned) = (principal.clone(), self.with_answers(Planned::default()).await?);
         let read = move |reader @ Reader { core, now, .. }: Reader<'_>| {
             let only = query
                 .node
                 .map(|text| crate::peer::members::find(core, now.moment, &text))
                 .transpose()?;
-            let mut impact = of_jobs(core, only.map(|node| node.id), &Planned::default());
+            let mut impact = of_jobs(core, only.map(|node| node.id), &planned);
             let (volumes, backups) = (core.volume_views(), backups(core, now.wall).volumes);
             let moved = crate::store::layouts::moved_volumes(reader);
             for NodeImpact { node_id, jobs, data, .. } in &mut impact.items {
@@ -146,6 +147,13 @@ impl Projects {
         self.agent.store.read(read).await?
     }
 
+    /// Adds what the nodes lack now, which their cards may not say yet.
+    pub(super) async fn with_answers(&self, planned: Planned) -> Result<Planned, ServiceError> {
+        let groups = planned.specs.iter().flat_map(|spec| &spec.groups);
+        let needs = groups.flat_map(|group| group.host_needs()).collect();
+        Ok(Planned { unmet: host_needs::ask_all(&self.agent, needs).await?, ..planned })
+    }
+
     /// For the planned jobs, and the stored ones with these references.
     pub(super) async fn verdict(
         &self,
@@ -159,6 +167,7 @@ impl Projects {
         if names.is_empty() {
             return Ok(None);
         }
+        let mut planned = self.with_answers(planned).await?;
         let judge = move |core: &Core, _| {
             planned.specs.iter_mut().for_each(|spec| assume_source_node(core, spec));
             of_jobs(core, None, &planned)
@@ -174,6 +183,7 @@ fn assume_source_node(core: &Core, spec: &mut JobSpec) {
     let state = core.state();
     let mut namesakes = state.jobs_named(&spec.name).filter_map(|job| state.spec_of(job));
     if !spec.global && !namesakes.any(|(_, old)| old.namespace == spec.namespace) {
-        spec.groups.iter_mut().for_each(|group| _ = group.source_node.get_or_insert(core.me()));
+        let tied = spec.groups.iter_mut().filter(|group| group.has_node_paths());
+        tied.for_each(|group| _ = group.source_node.get_or_insert(core.me()));
     }
 }

@@ -14,19 +14,21 @@ use super::Projects;
 use super::inventory::ProjectName;
 use crate::access::Principal;
 use crate::error::{ErrorKind, ServiceError};
+use crate::volumes::{summary, supports_elastic};
 
 impl Projects {
+    /// Returns warnings.
     pub(super) async fn provide(
         &self,
         principal: &Principal,
         ack: Ack,
         all: Prerequisites,
         (project, home): (Option<String>, NodeId),
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Vec<String>, ServiceError> {
         // A missing external volume must fail the request before its neighbours are placed.
         let (external, own): (Vec<_>, Vec<_>) =
             all.volumes.iter().partition(|volume| volume.external);
-        for volume in external.into_iter().chain(own) {
+        for volume in external.iter().chain(&own) {
             self.provide_volume(principal, volume, home).await?;
         }
         for network in all.networks {
@@ -38,16 +40,17 @@ impl Projects {
                 found = self.network.inspect_network(principal, &network.name).await.or(Err(error));
             }
             match found {
-                Ok(found) if found.internal != network.internal => {
-                    let complaint = Complaint::new(
-                        "network_differs",
-                        format!(
-                            "the network {} exists with another `internal` setting",
-                            network.name
-                        ),
-                    );
+                Ok(found) if (found.internal, &found.lan) != (network.internal, &network.lan) => {
+                    let what = if found.lan == network.lan {
+                        "`internal` setting"
+                    } else {
+                        "driver or LAN"
+                    };
+                    let message =
+                        format!("the network {} exists with another {what}", network.name);
+                    let hint = "stop its jobs and remove it first, as `starling compose down` does";
                     return Err(ServiceError::conflict(
-                        complaint.hint("stop its jobs and remove it first"),
+                        Complaint::new("network_differs", message).hint(hint),
                     ));
                 }
                 Ok(found)
@@ -67,6 +70,47 @@ impl Projects {
                 };
                 self.objects.put_object(principal, kind, ack, &object, is_own).await?;
             }
+        }
+        let mut warnings = Vec::new();
+        for volume in external {
+            if let Err(error) = self.convert_external(principal, volume, project.clone()).await {
+                warnings.push(format!(
+                    "the volume {} stays on its node: {}",
+                    volume.name,
+                    summary(error)
+                ));
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Gives a plain external volume the project's copies, unless that would restart other jobs.
+    async fn convert_external(
+        &self,
+        principal: &Principal,
+        wanted: &NeededVolume,
+        project: Option<String>,
+    ) -> Result<(), ServiceError> {
+        let Some(copies) = wanted.replication.and_then(|own| own.copies) else { return Ok(()) };
+        let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
+            .map_err(ServiceError::invalid)?;
+        let is_convertible = move |core: &starling_core::Core, _| {
+            let state = core.state();
+            let active = state.unfinished_jobs().filter(|(job, _)| !core.is_over(job));
+            let mut specs = active.filter_map(|(job, _)| Some(state.spec_of(job)?.1));
+            let is_shared = specs.any(|spec| {
+                spec.namespace == namespace
+                    && spec.project() != project.as_deref()
+                    && spec
+                        .groups
+                        .iter()
+                        .flat_map(|group| group.volumes())
+                        .any(|(own, _)| own == name)
+            });
+            !is_shared && state.mirror_named(&namespace, &name).is_none() && supports_elastic(core)
+        };
+        if self.agent.store.look(is_convertible).await? {
+            self.volumes.convert_to_elastic(principal, &wanted.name, copies).await?;
         }
         Ok(())
     }
@@ -98,7 +142,7 @@ impl Projects {
             .map_err(ServiceError::invalid)?;
         let mut all = self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items;
         all.retain(|it| it.namespace == namespace);
-        if let Some(replication) = wanted.replication {
+        if let Some(replication) = wanted.replication.filter(|_| !wanted.external) {
             self.volumes
                 .declare_replication(
                     principal,

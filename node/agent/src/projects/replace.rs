@@ -2,6 +2,7 @@
 //!
 //! Invariant: the old containers have stopped before the new job is stored, and are removed only after.
 
+use gossip_core::container::PortSpec;
 use gossip_core::id::JobId;
 use gossip_core::spec::{CONTAINER_LABEL, GroupSpec, JobKind, JobSpec};
 use starling_api::deploy::{Done, JobReport, are_alike, runs_alike};
@@ -241,26 +242,18 @@ pub(super) async fn check_ports(
     {
         return Ok(());
     }
-    let mut held = Vec::new();
-    for own in members
-        .iter()
-        .filter(|member| member.is_live())
-        .filter_map(|member| member.job.as_ref()?.container())
-    {
-        held.extend(
-            own.ports
-                .iter()
-                .map(|port| (port.host, port.udp))
-                .chain(own.networking.ingress.iter().map(|port| (port.published, port.udp))),
-        );
-    }
-    let ingress = group
-        .networking()
-        .into_iter()
-        .flat_map(|own| &own.ingress)
-        .filter(|port| !held.contains(&(port.published, port.udp)));
-    let ports: Vec<_> = ingress.map(Port::from).collect();
     let agent = &projects.agent;
+    let Some(ingress) = group.networking().map(|own| &own.ingress).filter(|own| !own.is_empty())
+    else {
+        return Ok(());
+    };
+    let mut held = agent.store.look(|core, _| crate::network::ports_at_addresses(core)).await?;
+    let live = members.iter().filter(|member| member.is_live());
+    let containers = live.filter_map(|member| member.job.as_ref()?.container());
+    held.extend(containers.flat_map(|own| own.published_ports()).map(|port| port.host_span()));
+    let wanted = ingress.iter().flat_map(|range| PortSpec::from(range).singles());
+    let new = wanted.filter(|port| !held.iter().any(|own| own.covers(port.host_span())));
+    let ports = Vec::from_iter(new.map(|port| Port { number: port.host, udp: port.udp }));
     let node = group.pinned_node().or(group.prefers).unwrap_or(agent.facts.node);
     let Some(port) = host_ports::taken_on(agent, node, &ports).await else { return Ok(()) };
     // If another job has it, this names that job.

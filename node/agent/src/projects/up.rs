@@ -78,13 +78,8 @@ impl Projects {
         let place = (Some(project.name.clone()), request.home.node);
         let mut conversion = Box::pin(Conversion::plan(self, principal, project, request)).await?;
         // The rollout stores the secrets and configs, because a new value restarts their users.
-        self.provide(
-            principal,
-            ack,
-            Prerequisites { networks, volumes, ..Default::default() },
-            place,
-        )
-        .await?;
+        let early = Prerequisites { networks, volumes, ..Default::default() };
+        warnings.extend(Box::pin(self.provide(principal, ack, early, place)).await?);
         let claim = self.running.claim(conversion.id);
         let safeguards = Box::pin(self.safeguards(&conversion, (&draft, &purpose))).await?;
         let Committed { revision, is_tracked, services } =

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::{Parts, Service, describing, forward, local, sessions};
 use crate::error::{ErrorKind, ServiceError};
 use crate::images::{chunks, fetching, manage, stretches};
-use crate::jobs::{forecast, grants, host_paths, tasks};
+use crate::jobs::{forecast, grants, host_needs, host_paths, tasks};
 use crate::peer::host_ports;
 use crate::peer::http::{BODY_BYTES_MAX, Member, no_such_method, no_such_route, serve};
 
@@ -95,6 +95,7 @@ pub fn local_routes(service: &Service) -> Router<Service> {
             crate::usage::confirm::PATH,
             post(crate::usage::confirm::answer).with_state(agent.clone()),
         )
+        .route(host_needs::PATH, post(host_needs::local).with_state(agent.clone()))
         .route(host_paths::PATH, post(host_paths::local))
         .route(crate::projects::docker::PATH, post(crate::projects::docker::local))
         .route(grants::PATH, post(grants::local).with_state(agent.clone()))

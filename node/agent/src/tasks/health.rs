@@ -11,7 +11,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gossip_core::health::{Check, HealthSpec, HealthTest, OUTPUT_BYTES_MAX, Probe};
+use gossip_core::health::{
+    Check, HealthSpec, HealthTest, INTERVAL_MS_MIN, OUTPUT_BYTES_MAX, Probe,
+};
 use gossip_core::spec::{Program, TaskSpec};
 use runtime::image::{Digest, HealthCheck};
 use runtime::{End, Exec, Piece, Runtime, Streams, TaskId};
@@ -71,6 +73,7 @@ fn of_image(said: &HealthCheck) -> HealthSpec {
         interval_ms: ms(said.interval_ns),
         timeout_ms: ms(said.timeout_ns),
         start_period_ms: ms(said.start_period_ns),
+        start_interval_ms: ms(said.start_interval_ns).map(|ms| ms.max(INTERVAL_MS_MIN)),
         retries: (said.retries > 0).then_some(said.retries),
         spares: false,
     };

@@ -350,14 +350,13 @@ impl Project {
             loader
                 .count_passed_variables(&service, &self.variables)
                 .map_err(|why| at("environment", why))?;
-            loader
-                .read_env_files(&mut service, &self.variables)
-                .map_err(|why| at("env_file", why))?;
+            loader.read_files(&mut service, &self.variables).map_err(|(key, why)| at(key, why))?;
             canonical::apply_defaults(&mut service, &self.directory, &self.variables);
             if service
                 .get("image")
                 .or(service.get("build"))
                 .or(service["x-starling"].get("exec"))
+                .or(service.get("provider"))
                 .is_none()
             {
                 return Err(at("image", "a service needs an image or a build".to_owned()));

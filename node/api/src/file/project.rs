@@ -134,6 +134,17 @@ pub struct ProjectView {
     pub hostnames: Hostnames,
     #[serde(default)]
     pub follow: follow::Follow,
+    #[serde(default)]
+    pub facilities: Facilities,
+}
+
+/// What the cluster offers to a service that would otherwise stay on its home node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Facilities {
+    /// The nodes that can hold a project volume, each with whether it has `--trust-jobs`.
+    #[schemars(with = "BTreeMap<String, bool>")]
+    pub nodes: BTreeMap<NodeId, bool>,
+    pub floating: BTreeSet<std::net::Ipv4Addr>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

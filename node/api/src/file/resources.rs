@@ -34,7 +34,8 @@ pub struct NeededVolume {
     /// What Docker's clients see.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// An existing volume is converted or grown to match.
+    /// An existing volume is converted or grown to match. An external one is converted only if it is
+    /// plain, and no job outside the project uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<crate::volumes::replication::ReplicationRequest>,
 }

@@ -126,7 +126,7 @@ fn container(task: &TaskSpec) -> Value {
 
 fn port_bindings(container: &ContainerSpec) -> BTreeMap<String, Vec<Value>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for port in &container.ports {
+    for port in container.ports.iter().flat_map(|range| range.singles()) {
         let (protocol, ip) = (
             if port.udp { "udp" } else { "tcp" },
             port.host_ip.map(|ip| ip.to_string()).unwrap_or_default(),

@@ -200,3 +200,25 @@ pub fn user_labels(labels: &BTreeMap<String, String>) -> Value {
         .map(|(key, it)| (key.clone(), json!(it)))
         .collect()
 }
+
+/// What to use instead of a Swarm template.
+pub const TEMPLATE_HINT: &str = "read STARLING_INDEX, STARLING_NODE or STARLING_JOB in the container, or define one service for each replica";
+
+/// Whether a text in the value has a placeholder that Swarm expands for each task. Other Go
+/// templates belong to the application.
+pub fn has_template(value: &Value) -> bool {
+    const FIELDS: [&str; 9] = [
+        ".Service.ID",
+        ".Service.Name",
+        ".Service.Labels",
+        ".Node.ID",
+        ".Node.Hostname",
+        ".Node.Platform",
+        ".Task.ID",
+        ".Task.Name",
+        ".Task.Slot",
+    ];
+    let mut actions = text(value).split("{{").skip(1).filter_map(|rest| rest.split_once("}}"));
+    actions.any(|(action, _)| FIELDS.iter().any(|field| action.contains(field)))
+        || items(value).chain(entries(value).map(|(_, inner)| inner)).any(has_template)
+}

@@ -31,6 +31,10 @@ impl HealthCheck {
         Self(HealthSpec { start_period_ms: ms.into(), ..self.0 })
     }
 
+    pub fn start_interval(self, ms: Option<u64>) -> Self {
+        Self(HealthSpec { start_interval_ms: ms.map(|ms| ms.max(INTERVAL_MS_MIN)), ..self.0 })
+    }
+
     /// How many failures in a row make the task unhealthy.
     pub fn failures(self, count: impl Into<Option<u64>>) -> Self {
         Self(HealthSpec {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use gossip_core::constraint::Constraint;
+use gossip_core::container::PortSpec;
 use gossip_core::object::Kind;
 use gossip_core::spec::{JobSpec, Program, TaskSpec};
 use gossip_core::spread::Spread;
@@ -163,10 +164,18 @@ impl ProgramWords {
                 *user = self.user.or(user.take());
             }
             Program::Container(spec) => {
-                spec.ports.retain(|it| !self.publish_rm.contains(&(it.container, it.udp)));
-                spec.networking
-                    .ingress
-                    .retain(|it| !self.publish_rm.contains(&(it.target, it.udp)));
+                let without = |ports: Vec<PortSpec>| {
+                    let singles = ports.iter().flat_map(PortSpec::singles);
+                    PortSpec::compact(
+                        singles.filter(|own| !self.publish_rm.contains(&(own.container, own.udp))),
+                    )
+                };
+                if !self.publish_rm.is_empty() {
+                    spec.ports = without(std::mem::take(&mut spec.ports));
+                    let ingress =
+                        without(spec.networking.ingress.iter().map(PortSpec::from).collect());
+                    spec.networking.ingress = ingress.into_iter().map(Into::into).collect();
+                }
                 spec.mounts.retain(|it| !self.mount_rm.iter().any(|target| target == it.target()));
                 let place = (self.directory, self.user);
                 self.container.change(spec, self.image, self.command, place);

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use gossip_core::container::PARTS_MAX;
 use gossip_core::container::{
     ContainerSpec, DEFAULT_NETWORK, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, Networking,
     Pull, RootSpec, Route, Trust, architecture_of, check_dns_name, check_network,
@@ -200,13 +199,6 @@ impl ContainerOptions {
     /// Refuses ports beside a network through which none is led: Docker lets them go with a
     /// warning, and somebody waits at a port that is not there.
     pub fn check_ports(&self) -> Result<(), Complaint> {
-        // Ranges must not be expanded without a limit. The job's own check is stricter.
-        let all = self.publish.iter().chain(self.expose.iter().filter(|_| self.publish_all));
-        if all.flat_map(Ports::on_node).nth(2 * PARTS_MAX).is_some() {
-            return Err(Complaint::new("bad_job", "invalid job")
-                .because(format!("--publish: at most {PARTS_MAX} ports are allowed"))
-                .hint("use --network host for a wide range"));
-        }
         let publishes = self.publish_all || !self.publish.is_empty();
         let why = match self.network_mode() {
             Some(mode) if mode != NetworkSpec::Bridge && self.network.len() > 1 => {
@@ -316,14 +308,12 @@ impl ContainerOptions {
             networks.clear();
         }
         Networking {
-            alias_networks: Default::default(),
-            addresses: Default::default(),
             networks,
             aliases: self.network_alias.iter().cloned().collect(),
-            ingress: self.publish.iter().filter_map(Ports::ingress).collect(),
+            ingress: Ports::ingress(&self.publish),
             routes: self.route.clone(),
             publish_not_ready: self.publish_not_ready,
-            links: BTreeMap::new(),
+            ..Networking::default()
         }
     }
 
@@ -378,7 +368,7 @@ impl ContainerOptions {
             names: self.names.spec(),
             network,
             networking,
-            ports: self.publish.iter().chain(exposed).flat_map(Ports::on_node).collect(),
+            ports: Ports::on_node(self.publish.iter().chain(exposed)),
             read_only: self.read_only,
             mounts: self.volume.into_iter().chain(self.mount).chain(self.tmpfs).collect(),
             devices: self.device,

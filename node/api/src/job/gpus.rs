@@ -41,9 +41,9 @@ pub fn read(text: &str) -> Result<GpuWords, String> {
         match (name, values.as_slice()) {
             ("count", [value]) => count = Some(number(value)?),
             ("device", values) => {
-                let all = values == ["all"];
-                let names = values.iter().map(|value| (*value).to_owned()).collect();
-                words.spec.which = if all { Which::All } else { Which::Named(names) };
+                let names = values.iter().map(|value| device(value, &mut words.spec));
+                let names = names.collect::<Result<Vec<_>, _>>()?;
+                words.spec.which = if names == ["all"] { Which::All } else { Which::Named(names) };
             }
             ("driver", [""]) => {}
             ("driver", [value]) if VENDORS.contains(value) => {
@@ -140,6 +140,20 @@ fn capabilities(values: &[&str], words: &mut GpuWords) -> Result<(), String> {
         words.capabilities = Some(parts.join(","));
     }
     Ok(())
+}
+
+/// A GPU's index or id. A CDI name such as `nvidia.com/gpu=0` also sets the vendor.
+fn device(name: &str, spec: &mut GpuSpec) -> Result<String, String> {
+    let Some((kind, id)) = name.split_once('=') else { return Ok(name.to_owned()) };
+    let vendor = kind.strip_suffix(".com/gpu").filter(|vendor| VENDORS.contains(vendor));
+    let vendor = vendor.ok_or("only GPUs can have a CDI name; give other devices by their path")?;
+    spec.vendor = Some(vendor.to_owned());
+    Ok(id.to_owned())
+}
+
+/// Whether a device is named as in `nvidia.com/gpu=all`, and not by its path.
+pub fn is_cdi_name(device: &str) -> bool {
+    !device.starts_with('/') && device.contains('=')
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ options! {
         health_retries: Option<u32> = parsed,
         /// Time after startup during which failures are ignored [default: 0s]
         health_start_period: Option<Duration> = times::parse,
+        /// Time between health checks in the start period, until one succeeds [default: 5s]
+        health_start_interval: Option<Duration> = times::parse,
         /// Disable health checks, including the image's
         no_healthcheck: bool = parsed,
     }
@@ -48,6 +50,7 @@ impl HealthOptions {
             interval_ms: self.health_interval.map(ms),
             timeout_ms: self.health_timeout.map(ms),
             start_period_ms: self.health_start_period.map(ms),
+            start_interval_ms: self.health_start_interval.map(ms),
             retries: self.health_retries,
             spares: self.health_on_failure.is_some_and(|action| action == "none"),
         };
@@ -67,6 +70,7 @@ impl HealthOptions {
             interval_ms: new.interval_ms.or(old.interval_ms),
             timeout_ms: new.timeout_ms.or(old.timeout_ms),
             start_period_ms: new.start_period_ms.or(old.start_period_ms),
+            start_interval_ms: new.start_interval_ms.or(old.start_interval_ms),
             retries: new.retries.or(old.retries),
             spares: new.spares || old.spares,
         });

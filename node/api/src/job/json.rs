@@ -28,6 +28,7 @@ const CONFLICTS: &[(&str, &[&str])] = &[
             "health_timeout",
             "health_retries",
             "health_start_period",
+            "health_start_interval",
             "health_http",
             "health_tcp",
             "health_on_failure",

@@ -8,46 +8,41 @@ use gossip_core::container::{IngressPort, PortSpec};
 /// What one `-p` publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ports {
-    /// On the node of each replica: the first of a range, and its length.
-    Node(PortSpec, usize),
+    /// On the node of each replica.
+    Node(PortSpec),
     /// Also through the nodes that run no replica.
     Ingress(IngressPort),
 }
 
 impl Ports {
-    pub fn on_node(&self) -> impl Iterator<Item = PortSpec> {
-        let range = match self {
-            Self::Node(first, length) => Some((first, *length)),
+    /// The plain ports among these.
+    pub fn on_node<'a>(all: impl IntoIterator<Item = &'a Self>) -> Vec<PortSpec> {
+        PortSpec::compact(all.into_iter().filter_map(|ports| match ports {
+            Self::Node(range) => Some(range.clone()),
             Self::Ingress(_) => None,
-        };
-        range.into_iter().flat_map(|(first, length)| {
-            (0..=u16::MAX).take(length).map(move |offset| PortSpec {
-                host: if first.host == 0 { 0 } else { first.host + offset },
-                container: first.container + offset,
-                ..*first
-            })
-        })
+        }))
     }
 
-    pub fn ingress(&self) -> Option<IngressPort> {
-        match self {
-            Self::Node(..) => None,
-            Self::Ingress(port) => Some(*port),
-        }
+    /// The ingress ports among these.
+    pub fn ingress(all: &[Self]) -> Vec<IngressPort> {
+        let ranges = all.iter().filter_map(|ports| match ports {
+            Self::Node(_) => None,
+            Self::Ingress(range) => Some(range.into()),
+        });
+        PortSpec::compact(ranges).into_iter().map(IngressPort::from).collect()
     }
 }
 
-/// `published=8080,target=80[,protocol=udp][,mode=ingress|host]`.
+/// `published=8080,target=80[,protocol=udp][,mode=ingress|host]`. Both may be ranges.
 fn long_syntax(text: &str) -> Result<Ports, String> {
     let (mut published, mut target, mut udp, mut is_ingress) = (None, None, false, true);
     for part in text.split(',') {
-        let port = |text: &str| {
-            let port = text.parse::<u16>().ok().filter(|it| *it > 0);
-            port.map(Some).ok_or_else(|| format!("{part:?} is not a port from 1 to 65535"))
+        let ports = |text: &str| {
+            range(text).map(Some).ok_or_else(|| format!("{part:?} is not a port from 1 to 65535"))
         };
         match part.split_once('=') {
-            Some(("published", value)) => published = port(value)?,
-            Some(("target", value)) => target = port(value)?,
+            Some(("published", value)) => published = ports(value)?,
+            Some(("target", value)) => target = ports(value)?,
             Some(("protocol", value @ ("tcp" | "udp"))) => udp = value == "udp",
             Some(("mode", value @ ("ingress" | "host"))) => is_ingress = value == "ingress",
             _ => {
@@ -58,15 +53,26 @@ fn long_syntax(text: &str) -> Result<Ports, String> {
             }
         }
     }
-    match (published, target.ok_or("it needs target=PORT")?, is_ingress) {
-        (Some(published), target, true) => {
-            Ok(Ports::Ingress(IngressPort { published, target, udp }))
-        }
-        (None, _, true) => Err("an ingress port needs published=PORT".to_owned()),
-        (host, container, false) => {
-            Ok(Ports::Node(PortSpec { host_ip: None, host: host.unwrap_or(0), container, udp }, 1))
-        }
+    let port = mapping(text, published, target.ok_or("it needs target=PORT")?, udp)?;
+    match is_ingress {
+        true if port.host == 0 => Err("an ingress port needs published=PORT".to_owned()),
+        true => Ok(Ports::Ingress(port.into())),
+        false => Ok(Ports::Node(port)),
     }
+}
+
+/// Without `outer`, the node chooses its ports.
+fn mapping(
+    text: &str,
+    outer: Option<RangeInclusive<u16>>,
+    inner: RangeInclusive<u16>,
+    udp: bool,
+) -> Result<PortSpec, String> {
+    if let Some(outer) = outer.as_ref().filter(|outer| outer.len() != inner.len()) {
+        return Err(format!("{text:?} has {} ports for {}", outer.len(), inner.len()));
+    }
+    let (host, container) = (outer.map_or(0, |outer| *outer.start()), *inner.start());
+    Ok(PortSpec { host_ip: None, host, container, udp, count: inner.end() - container + 1 })
 }
 
 /// `8080:80`, `127.0.0.1:8080:80/udp`, `[::1]:8080:80`, `8000-8002:80-82`.
@@ -94,16 +100,8 @@ pub fn ports(text: &str) -> Result<Ports, String> {
     let bare = |ip: &str| ip.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let host_ip = ip.map(bare).transpose().map_err(|_not_an_address| bad())?;
     let inner = range(container).ok_or_else(bad)?;
-    let from =
-        |host| Ports::Node(PortSpec { host_ip, host, container: *inner.start(), udp }, inner.len());
-    if matches!(host, "" | "0") {
-        return Ok(from(0));
-    }
-    let outer = range(host).ok_or_else(bad)?;
-    if outer.len() != inner.len() {
-        return Err(format!("{text:?} has {} ports for {}", outer.len(), inner.len()));
-    }
-    Ok(from(*outer.start()))
+    let outer = if matches!(host, "" | "0") { None } else { Some(range(host).ok_or_else(bad)?) };
+    Ok(Ports::Node(PortSpec { host_ip, ..mapping(text, outer, inner, udp)? }))
 }
 
 pub fn exposed(text: &str) -> Result<Ports, String> {
@@ -132,6 +130,7 @@ mod tests {
             host,
             container,
             udp,
+            count: 1,
         };
         for (text, led) in [
             ("8080:80", vec![port(None, 8080, 80, false)]),
@@ -142,9 +141,14 @@ mod tests {
             ("80-81", vec![port(None, 0, 80, false), port(None, 0, 81, false)]),
             ("127.0.0.1::80/udp", vec![port(Some("127.0.0.1"), 0, 80, true)]),
             ("[::1]:53:53", vec![port(Some("::1"), 53, 53, false)]),
+            (
+                "published=82-83,target=80-81,mode=host",
+                vec![port(None, 82, 80, false), port(None, 83, 81, false)],
+            ),
+            ("1-65535:1-65535/udp", vec![PortSpec { count: u16::MAX, ..port(None, 1, 1, true) }]),
             ("82-83:80-81", vec![port(None, 82, 80, false), port(None, 83, 81, false)]),
         ] {
-            assert_eq!(ports(text).map(|ports| ports.on_node().collect()), Ok(led), "{text}");
+            assert_eq!(ports(text).map(|ports| Ports::on_node([&ports])), Ok(led), "{text}");
         }
         for (text, why) in [
             ("8000-8002:80", "3 ports for 1"),

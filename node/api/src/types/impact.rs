@@ -42,7 +42,7 @@ pub struct LostData {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
-    /// Whether no job stops with any one node, or moves its data to one that lacks what the cluster uses.
+    /// Whether no job stops with any one node, or lacks something after its move.
     pub survives: bool,
     /// Whether a resync or an image transfer is under way that changes it.
     pub pending: bool,
@@ -86,6 +86,10 @@ impl Impact {
         } else {
             String::new()
         };
+        let (mut fixes, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+        fixes.extend(
+            causes.iter().filter_map(|job| job.fix.as_deref()).filter(|fix| seen.insert(*fix)),
+        );
         let causes = causes.iter().map(|job| {
             format!(
                 "{} ({})",
@@ -97,7 +101,7 @@ impl Impact {
             "does not{} survive the loss of {node}, which stops {}{more}; fix: {}",
             if first.pending { " yet" } else { "" },
             Vec::from_iter(causes).join(", "),
-            first.fix.as_deref().unwrap_or_default()
+            fixes.join("; ")
         );
         Some(Verdict { survives: false, pending: stopped.iter().any(|(_, job)| job.pending), text })
     }

@@ -94,6 +94,7 @@ impl Cluster {
             self.card.notes.clone_from(&before.notes);
             self.card.emptied = before.emptied;
             self.card.lacks.clone_from(&before.lacks);
+            self.card.unmet.clone_from(&before.unmet);
             self.card.pools.clone_from(&before.pools);
             self.card.votes.clone_from(&before.votes);
             self.card.reservations.clone_from(&before.reservations);

@@ -183,6 +183,11 @@ impl Core {
         self.leases.relying_on(&self.cluster, node)
     }
 
+    /// Whether a replica of this node may answer at its LAN addresses.
+    pub fn may_use_lan(&self, spec: &JobSpec, group: &GroupSpec) -> bool {
+        crate::policy::network::may_use_lan(&self.cluster, spec, group)
+    }
+
     /// Whether the job is not placed, because an unreachable node may still run its work.
     pub fn awaits_node(&self, job: &JobId) -> bool {
         crate::policy::once::awaited_node(&self.cluster, job).is_some()

@@ -1,11 +1,11 @@
-//! Placement rules for replicas that share the network of another job.
+//! Rules for replicas that share the network of another job, or have an address on a LAN.
 
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::{Call, Decline};
 use gossip_core::slot::{Generation, GroupName, SlotId};
-use gossip_core::spec::{GroupSpec, JobSpec, reference};
+use gossip_core::spec::{GroupSpec, JobSpec, OnLoss, reference};
 
-use super::dependencies;
+use super::{dependencies, once};
 use crate::cluster::Cluster;
 use crate::view::View;
 
@@ -96,5 +96,24 @@ pub(crate) fn home_of_joined(cluster: &Cluster, slot: &SlotId, spec: &JobSpec) -
             .claims(&slot)
             .filter(|(node, claim)| !cluster.is_claim_lost(node, claim));
         claims.next().map(|(node, _)| *node)
+    })
+}
+
+/// Whether a replica of this node may answer at its LAN addresses. It may not once another node could
+/// start its replacement.
+pub(crate) fn may_use_lan(cluster: &Cluster, spec: &JobSpec, group: &GroupSpec) -> bool {
+    let mirrors =
+        group.volumes().filter_map(|(name, _)| cluster.state().mirror_named(&spec.namespace, name));
+    let has_lease = |mirror: &gossip_core::mirror::Mirror| {
+        let copy = cluster.card().volumes.get(&gossip_core::mirror::directory(mirror.id));
+        let report = copy.and_then(|copy| copy.mirror.as_ref());
+        report.is_some_and(|own| own.primary == Some(cluster.me()) && !own.is_held)
+    };
+    mirrors.map(has_lease).min().unwrap_or_else(|| {
+        let lost = cluster.others().filter(|node| cluster.is_lost(node)).count();
+        group.pinned_node().is_some()
+            || spec.on_loss != OnLoss::Replace
+            || once::is_awaited(cluster, spec)
+            || 2 * lost <= cluster.others().count() + 1
     })
 }

@@ -1,15 +1,15 @@
 //! What the loss of one node would do to each job, by the rules that would then place its tasks.
 
+mod host;
 mod storage;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_core::container::MountSpec;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss, UnmetNeed};
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -36,7 +36,7 @@ pub struct JobImpact {
     pub outcome: Outcome,
     /// A node that could take it. The bids may choose another.
     pub to: Option<String>,
-    /// Why it does not move, or what the node that takes its data lacks.
+    /// Why it does not move, or what it would lack after the move.
     pub reason: Option<String>,
     pub fix: Option<String>,
     /// Whether the reason ends by itself, as a resync does.
@@ -49,6 +49,8 @@ pub struct Planned {
     pub specs: Vec<JobSpec>,
     /// The volumes that will be replicated, as `NAMESPACE/NAME`.
     pub replicated: BTreeSet<String>,
+    /// What nodes have just answered about the jobs' needs. It replaces what their cards say.
+    pub unmet: BTreeMap<NodeId, Vec<UnmetNeed>>,
 }
 
 #[derive(Clone, Debug)]
@@ -73,20 +75,6 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// The paths, devices and addresses of its host that it uses.
-    fn host_ties(&self) -> Vec<String> {
-        let paths = self.group.mounts().filter_map(|mount| match mount {
-            MountSpec::Bind { source, .. } if !mount.is_on_every_node() => Some(source.clone()),
-            _ => None,
-        });
-        let containers = self.group.tasks.iter().filter_map(|task| task.run.container());
-        let devices =
-            containers.clone().flat_map(|own| &own.devices).map(|device| device.source.clone());
-        let addresses = containers.flat_map(|own| &own.ports).filter_map(|port| port.host_ip);
-        let addresses = addresses.filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
-        paths.chain(devices).chain(addresses.map(|ip| ip.to_string())).collect()
-    }
-
     /// The flag, for a project that lacks it.
     fn fix(&self, otherwise: &str) -> String {
         let lacks_flag = self.spec.project().is_some() && !self.spec.wants_failover();
@@ -142,14 +130,7 @@ impl<'a> View<'a> {
                 && served.contains(&slot.job);
             let (outcome, to, obstacle) = match result {
                 Ok(to) => {
-                    let (name, card) =
-                        (self.cluster.node_name(&to), self.cluster.state().node(&to));
-                    let has_data =
-                        group.volumes().next().is_some() || group.project_volume().is_some();
-                    let lack = card.filter(|_| has_data).and_then(|card| card.lacks.first());
-                    let obstacle =
-                        lack.map(|lack| Obstacle::new(format!("{name} {}", lack.what), &lack.fix));
-                    (Outcome::Moves, Some(name), obstacle)
+                    (Outcome::Moves, Some(self.cluster.node_name(&to)), loss.shortfall(task, &to))
                 }
                 Err(obstacle) => (
                     if is_redundant { Outcome::Continues } else { Outcome::Stops },
@@ -257,6 +238,7 @@ impl<'a> Loss<'a> {
                 "add or uncordon such a node, or change its constraints",
             ));
         }
+        self.keep_able(task, &mut candidates)?;
         let mut allowed = candidates.into_iter().filter(|node| self.allows(node, task)).peekable();
         if allowed.peek().is_none() {
             let reason =
@@ -282,52 +264,6 @@ impl<'a> Loss<'a> {
         }
         self.moved.push((to, task));
         Ok(to)
-    }
-
-    fn check_ties(&self, task: &Task<'_>) -> Result<(), Obstacle> {
-        let (ties, is_pinned) = (task.host_ties(), task.group.pinned_node().is_some());
-        // Constraints select nodes that have its devices and read-only paths.
-        let is_selective =
-            !is_pinned && task.group.selects_nodes() && !task.group.writes_host_paths();
-        Err(if self.survivors.is_empty() {
-            let cluster = self.view.cluster;
-            match cluster.state().nodes().any(|(node, _)| cluster.is_lost(node)) {
-                true => Obstacle::new("no other node is reachable", "see `starling status`"),
-                false => Obstacle::new("there is no other node", "add two with `starling invite`"),
-            }
-        } else if task.spec.global {
-            Obstacle::new("it has one replica on each node", "let it run on another node too")
-        } else if !ties.is_empty() && !is_selective {
-            let fix = match task.spec.project() {
-                _ if task.group.binds().all(|(path, _)| ties.iter().all(|tie| tie != path)) => {
-                    "publish ports on all addresses, and select the nodes that have its devices by a constraint"
-                }
-                Some(_) if task.spec.wants_failover() => {
-                    "use a share, or a relative path or a named volume that does not opt out"
-                }
-                Some(_) => {
-                    "use relative paths, named volumes or shares, with `starling compose up --copies 2`"
-                }
-                None if !task.group.writes_host_paths() => {
-                    "select the nodes that have the path by a constraint, or use a share"
-                }
-                None => "use a replicated volume or a share",
-            };
-            Obstacle::new(format!("it uses {} of {}", ties.join(", "), self.name), fix)
-        } else if let Some((_, path)) = task.spec.live_paths().find(|(node, _)| *node == task.node)
-        {
-            Obstacle::new(
-                format!("it mounts {path} of {} in place", self.name),
-                task.fix("run `starling compose up --force-recreate` there"),
-            )
-        } else if is_pinned {
-            Obstacle::new(
-                format!("it is pinned to {}", self.name),
-                task.fix("deploy it without that constraint"),
-            )
-        } else {
-            return Ok(());
-        })
     }
 
     fn check_policy(&self, task: &Task<'_>) -> Result<(), Obstacle> {

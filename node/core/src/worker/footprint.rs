@@ -60,14 +60,25 @@ pub struct Ground<'a> {
     pub held: Vec<(&'a Footprint, u32)>,
 }
 
+fn numbers(port: &PortSpec) -> std::ops::RangeInclusive<u16> {
+    port.host..=port.host_span().last
+}
+
 /// How many more copies a node may have, and why no more than that.
 pub type Bound = (u64, Declined);
 
 impl Footprint {
     /// Of the ports, disk space and named resources that a framework has.
     pub(super) fn of_reserved(it: &gossip_core::resource_set::Quantity) -> Self {
-        let both =
-            |host| [false, true].map(|udp| PortSpec { host_ip: None, host, container: host, udp });
+        let both = |host| {
+            [false, true].map(|udp| PortSpec {
+                host_ip: None,
+                host,
+                container: host,
+                udp,
+                count: 1,
+            })
+        };
         Self {
             job: "a framework's reservation".to_owned(),
             ports: it.ports.iter().flat_map(both).collect(),
@@ -100,7 +111,7 @@ impl Footprint {
     #[must_use]
     pub fn with(mut self, items: &Items) -> Self {
         for host in items.get(&pool::ports().0).into_iter().flatten().flat_map(|it| it.parse()) {
-            let port = |udp| PortSpec { host_ip: None, host, container: host, udp };
+            let port = |udp| PortSpec { host_ip: None, host, container: host, udp, count: 1 };
             self.ports.extend([false, true].map(port));
         }
         self
@@ -131,8 +142,8 @@ impl Footprint {
             let (pool, are_ports) = (pools.get(name)?, *name == pool::ports().0);
             let taken: BTreeSet<_> =
                 others.clone().filter_map(|it| it.items.get(name)).flatten().collect();
-            let named = others.clone().flat_map(|it| &it.footprint.ports).map(|it| it.host);
-            let named = named.chain(self.ports.iter().map(|it| it.host)).filter(|_| are_ports);
+            let named = others.clone().flat_map(|it| &it.footprint.ports).flat_map(numbers);
+            let named = named.chain(self.ports.iter().flat_map(numbers)).filter(|_| are_ports);
             let named: BTreeSet<_> = named.map(|it| it.to_string()).collect();
             let first = if are_ports { luck % pool.size().clamp(1, FIRST_PORTS) } else { 0 };
             let first = usize::try_from(first).ok()?;
@@ -166,7 +177,7 @@ impl Ground<'_> {
 
     /// The ports of the node's range that nobody holds or claims.
     pub(super) fn free_ports(&self) -> gossip_core::resource_set::Ports {
-        let taken = self.all().flat_map(|(it, _)| &it.ports).map(|it| it.host).collect();
+        let taken = self.all().flat_map(|(it, _)| &it.ports).flat_map(numbers).collect();
         self.pools.get(&pool::ports().0).map(|it| it.ports().without(&taken)).unwrap_or_default()
     }
 
@@ -226,11 +237,14 @@ impl Ground<'_> {
         let only_at = |it: &PortSpec| it.host_ip.filter(|ip| !ip.is_unspecified());
         let is_same = |other: &PortSpec| {
             let is_apart = only_at(port).zip(only_at(other)).is_some_and(|(a, b)| a != b);
-            (other.host, other.udp) == (port.host, port.udp) && !is_apart
+            other.host_span().overlaps(port.host_span()) && !is_apart
         };
         let owner = self.all().find(|(it, _)| it.ports.iter().any(is_same));
-        let lacks =
-            format!("port {} is taken by {}", port.host, owner.map_or(job, |(it, _)| &it.job));
+        let lacks = format!(
+            "port {} is taken by {}",
+            port.host_span(),
+            owner.map_or(job, |(it, _)| &it.job)
+        );
         (owner.is_none().into(), Declined::new(DeclineCause::PortTaken, Decline::Full { lacks }))
     }
 }
@@ -240,7 +254,7 @@ mod tests {
     use super::*;
 
     fn publishing(ip: &str, udp: bool) -> Footprint {
-        let port = PortSpec { host_ip: ip.parse().ok(), host: 80, container: 8080, udp };
+        let port = PortSpec { host_ip: ip.parse().ok(), host: 80, container: 8080, udp, count: 1 };
         Footprint { job: "web".into(), ports: vec![port], ..Footprint::default() }
     }
 

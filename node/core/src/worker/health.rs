@@ -11,7 +11,7 @@
 //!
 //! Docker's rules: the first check comes an interval after the start, the next an interval
 //! after the end of the one before; a failure in the start period does not count, unless a
-//! success came before it. Pure: whoever runs the checks says how they went.
+//! success came before it. Until then the start interval applies. Pure: whoever runs the checks says how they went.
 
 use std::time::Duration;
 
@@ -47,8 +47,9 @@ impl Watch {
     /// Of a task that started now, or of one that was found with this state.
     pub fn new(check: Check, now: Moment, state: HealthState) -> Self {
         let lenient_until = now + Duration::from_millis(check.start_period_ms);
-        let next = now + Duration::from_millis(check.interval_ms);
-        Self { check, state, failures: 0, lenient_until, next }
+        let mut watch = Self { check, state, failures: 0, lenient_until, next: now };
+        watch.skip(now);
+        watch
     }
 
     /// What runs.
@@ -63,7 +64,9 @@ impl Watch {
 
     /// A check that says nothing: the task was held still meanwhile.
     pub fn skip(&mut self, now: Moment) {
-        self.next = now + Duration::from_millis(self.check.interval_ms);
+        let is_starting = self.state == HealthState::Starting && now < self.lenient_until;
+        let wait = if is_starting { self.check.start_interval_ms } else { self.check.interval_ms };
+        self.next = now + Duration::from_millis(wait);
     }
 
     /// A check ended; what is to be told, where something changed.
@@ -91,6 +94,7 @@ impl Watch {
             return None;
         }
         self.state = state;
+        self.skip(now);
         Some(Health { state, output })
     }
 }
@@ -106,6 +110,7 @@ mod tests {
             interval_ms: 1000,
             timeout_ms: 500,
             start_period_ms,
+            start_interval_ms: 1000,
             retries,
         }
     }
@@ -161,5 +166,24 @@ mod tests {
         assert_eq!(heard(&mut watch, "wbb"), "..u", "its start period is over");
         let mut watch = Watch::new(check(0, 2), Moment(0), HealthState::Unhealthy);
         assert_eq!(heard(&mut watch, "bbw"), "..h");
+    }
+
+    #[test]
+    fn the_start_interval_applies_until_a_success_or_the_end_of_the_start_period() {
+        let check = Check { interval_ms: 300_000, start_interval_ms: 5000, ..check(12_000, 3) };
+        let waits = |successes: &[bool]| {
+            let mut watch = Watch::new(check.clone(), Moment(0), HealthState::Starting);
+            for is_well in successes {
+                let output = String::new();
+                let answer =
+                    if *is_well { Answer::Well { output } } else { Answer::Badly { output } };
+                watch.hear(watch.due(), answer);
+            }
+            [5, 10, 305, 315]
+                .into_iter()
+                .find(|at| Moment(0) + Duration::from_secs(*at) == watch.due())
+        };
+        assert_eq!([waits(&[]), waits(&[false])], [Some(5), Some(10)]);
+        assert_eq!([waits(&[true]), waits(&[false; 3])], [Some(305), Some(315)]);
     }
 }

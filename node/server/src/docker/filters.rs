@@ -4,13 +4,21 @@ use std::collections::BTreeMap;
 
 use gossip_core::spec::PROJECT_LABEL;
 use serde_json::Value;
+use starling_agent::host::clock::wall_now;
+use starling_api::times::parse_moment;
 
-use super::{entries, text, words};
+use super::{Refusal, entries, text, words};
 
 #[derive(Debug, Default)]
 pub(super) struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
+    /// Milliseconds since 1970. Only older objects pass.
+    pub(super) fn until_ms(&self) -> Result<u64, Refusal> {
+        let Some(until) = self.values("until").first() else { return Ok(u64::MAX) };
+        parse_moment(until, wall_now()).map(|ns| ns / 1_000_000).map_err(Refusal::bad)
+    }
+
     /// Each name has a list of values, or an object whose keys are the values.
     fn parse_any(json: &str) -> Result<Self, String> {
         let given: BTreeMap<String, Value> =

@@ -59,8 +59,16 @@ fn seconds(time: &str) -> i64 {
     time.parse::<jiff::Timestamp>().map_or(0, jiff::Timestamp::as_second)
 }
 
+fn is_before(image: &ImageView, until_ms: u64) -> bool {
+    let created = seconds(image.created.as_deref().unwrap_or_default());
+    u64::try_from(created).unwrap_or(0) * 1000 < until_ms
+}
+
 pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Refusal> {
-    let (filters, mut all) = (call.filters(&["reference", "dangling", "label"])?, Vec::new());
+    let (filters, mut all) =
+        (call.filters(&["reference", "dangling", "label", "until"])?, Vec::new());
+    let until_ms = filters.until_ms()?;
+    let used = Vec::from_iter(call.containers().await?.iter().map(super::inspect::image_id));
     for image in call.service.list_images(&call.principal).await?.items {
         let (tags, digests) = names(&image);
         let is_named = |pattern: &str| {
@@ -75,12 +83,14 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Refusal> {
         if filters.any("reference", is_named)
             && call.value("filter").is_none_or(is_named)
             && filters.is_true("dangling", tags.is_empty())
+            && is_before(&image, until_ms)
         {
+            let id = image.id.to_string();
             // Labels are in the configuration, which may be on another node.
             let labels = if filters.values("label").is_empty() {
                 Value::Null
             } else {
-                detail(call, &image.id.to_string()).await?.config["config"]["Labels"].take()
+                detail(call, &id).await?.config["config"]["Labels"].take()
             };
             all.extend(filters.has_labels(&labels).then(|| {
                 json!({
@@ -91,7 +101,7 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Refusal> {
                     "Created": seconds(image.created.as_deref().unwrap_or_default()),
                     "Size": image.bytes,
                     "SharedSize": -1,
-                    "Containers": -1,
+                    "Containers": used.iter().filter(|own| **own == id).count(),
                     "Labels": labels,
                 })
             }));
@@ -336,6 +346,12 @@ fn deleted(removed: &RemovedImages) -> Vec<Value> {
 }
 
 async fn remove(call: &Call, name: String) -> Reply {
+    if call.value("platforms").is_some() {
+        return Err(Refusal::unsupported(
+            "removing one platform of an image",
+            "omit --platform to remove the image",
+        ));
+    }
     let image = detail(call, &name).await?.image;
     let is_user = |it: &starling_agent::containers::Container| {
         it.record.as_ref().is_some_and(|it| it.image_id == image.id.to_string())
@@ -369,11 +385,13 @@ async fn remove(call: &Call, name: String) -> Reply {
 }
 
 /// Removes the unused images with these labels. Tagged ones go only with `all`.
-async fn prune_labelled(call: &Call, filters: &super::Filters, all: bool) -> Reply {
+async fn prune_filtered(call: &Call, filters: &super::Filters, all: bool) -> Reply {
     let (containers, mut gone, mut bytes) = (call.containers().await?, Vec::new(), 0);
+    let until_ms = filters.until_ms()?;
     for image in call.service.list_images(&call.principal).await?.items {
         let id = image.id.to_string();
         let is_unused = (all || names(&image).0.is_empty())
+            && is_before(&image, until_ms)
             && containers.iter().all(|container| super::inspect::image_id(container) != id);
         if !is_unused || !filters.has_labels(&detail(call, &id).await?.config["config"]["Labels"]) {
             continue;
@@ -393,10 +411,10 @@ async fn prune_labelled(call: &Call, filters: &super::Filters, all: bool) -> Rep
 }
 
 async fn prune(call: &Call) -> Reply {
-    let filters = call.filters(&["dangling", "label"])?;
+    let filters = call.filters(&["dangling", "label", "label!", "until"])?;
     let all = !filters.is_true("dangling", true);
-    if !filters.values("label").is_empty() {
-        return prune_labelled(call, &filters, all).await;
+    if ["label", "label!", "until"].iter().any(|name| !filters.values(name).is_empty()) {
+        return prune_filtered(call, &filters, all).await;
     }
     let removed =
         call.service.prune_images(&call.principal, Prune { all, ..Prune::default() }).await?;

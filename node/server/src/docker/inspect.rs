@@ -1,6 +1,6 @@
 //! Describes containers, for `docker ps` and `docker inspect`.
 
-use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec, normalize_path};
+use gossip_core::container::{ContainerSpec, MountSpec, NetworkSpec, PortSpec, normalize_path};
 use gossip_core::spec::{JobKind, JobSpec, Program, Streams, TaskSpec};
 use gossip_core::volume::mount_name;
 use serde_json::{Map, Value, json};
@@ -49,18 +49,20 @@ pub(super) fn image_id(it: &Container) -> String {
 fn ports(it: &Container, own: Option<&ContainerSpec>) -> Vec<(u16, &'static str, String, u16)> {
     let protocol = |udp| if udp { "udp" } else { "tcp" };
     let running = it.task.iter().filter(|it| it.is_running());
-    let published = running.clone().flat_map(|it| &it.view.ports).map(|it| {
-        (
-            it.container,
-            protocol(it.udp),
-            it.host_ip.map_or("0.0.0.0".to_owned(), |it| it.to_string()),
-            it.host,
-        )
-    });
+    let published =
+        running.clone().flat_map(|it| &it.view.ports).flat_map(PortSpec::singles).map(|it| {
+            (
+                it.container,
+                protocol(it.udp),
+                it.host_ip.map_or("0.0.0.0".to_owned(), |it| it.to_string()),
+                it.host,
+            )
+        });
     let ingress = running
         .zip(own)
         .flat_map(|it| &it.1.networking.ingress)
-        .map(|it| (it.target, protocol(it.udp), "0.0.0.0".to_owned(), it.published));
+        .flat_map(|range| PortSpec::from(range).singles())
+        .map(|port| (port.container, protocol(port.udp), "0.0.0.0".to_owned(), port.host));
     published.chain(ingress).collect()
 }
 
@@ -153,7 +155,12 @@ fn endpoints(
     let endpoint = |name: &String| {
         let fixed =
             own.and_then(|own| own.networking.addresses.get(name)).filter(|_| !address.is_empty());
-        let address = fixed.map_or(address.clone(), ToString::to_string);
+        let stored =
+            it.last.as_ref().and_then(|last| last.writer.spec.groups.first()?.networking());
+        let lan = stored.and_then(|own| own.lans.get(name)).filter(|_| !address.is_empty());
+        let address =
+            lan.map(|lan| &lan.address).or(fixed).map_or(address.clone(), ToString::to_string);
+        let prefix = lan.map_or(32, |lan| lan.subnet.prefix_len());
         let dns_names = own.map(|it| &it.networking.aliases);
         let given = &it.config()["NetworkingConfig"]["EndpointsConfig"][name];
         let aliases = if it.record.is_some() { given["Aliases"].clone() } else { json!(dns_names) };
@@ -162,10 +169,11 @@ fn endpoints(
             json!({
                 "NetworkID": networks::id(call, name),
                 "EndpointID": it.id,
-                "Gateway": gateway,
+                "Gateway": lan.map_or(gateway.clone(), |lan| lan.gateway.to_string()),
+                "MacAddress": lan.map(|lan| lan.mac.to_string()).unwrap_or_default(),
                 "IPAMConfig": given["IPAMConfig"],
                 "IPAddress": address,
-                "IPPrefixLen": if address.is_empty() { 0 } else { 32 },
+                "IPPrefixLen": if address.is_empty() { 0 } else { prefix },
                 "Aliases": aliases,
                 "DNSNames": dns_names,
                 "DriverOpts": given["DriverOpts"],

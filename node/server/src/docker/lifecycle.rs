@@ -129,9 +129,13 @@ pub(super) async fn delete(call: &Call, it: &Container) -> Reply {
 
 /// Removes only containers that were created through this node's API.
 pub(super) async fn prune(call: &Call) -> Reply {
-    let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
+    let (filters, mut removed) = (call.filters(&["label", "label!", "until"])?, Vec::new());
+    let until_ms = filters.until_ms()?;
     for it in call.containers().await?.iter().filter(|it| {
-        is_created_here(call, it) && !it.is_active() && filters.has_labels(&it.labels())
+        is_created_here(call, it)
+            && !it.is_active()
+            && filters.has_labels(&it.labels())
+            && it.created().0 < until_ms
     }) {
         match delete(call, it).await {
             // It was removed or started meanwhile.

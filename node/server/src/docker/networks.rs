@@ -11,9 +11,9 @@ use gossip_core::spec::PROJECT_LABEL;
 use serde_json::{Value, json};
 use starling_api::Ack;
 use starling_api::file::project::NETWORK_LABEL;
-use starling_api::frameworks::docker::translate::{network_name, set_fields};
+use starling_api::frameworks::docker::translate::{is_unset, network_name, set_fields};
 use starling_api::frameworks::docker::user_labels;
-use starling_api::network::CreateNetwork;
+use starling_api::network::{CreateNetwork, MacvlanOptions, OTHER_DRIVER};
 
 use super::{Call, Refusal, Reply, created, entries, id_of, inspect, items, no_content, ok, text};
 
@@ -73,13 +73,23 @@ async fn all(call: &Call) -> Result<Vec<Value>, Refusal> {
     let own = own.iter().map(|it| {
         let mut network = one(
             &shown(call, &it.namespace, &it.name),
-            if it.labels.contains_key(BRIDGE_LABEL) { "bridge" } else { "overlay" },
+            match it.lan {
+                Some(_) => "macvlan",
+                None if it.labels.contains_key(BRIDGE_LABEL) => "bridge",
+                None => "overlay",
+            },
             format!("{}/{}", it.namespace, it.name),
             it.internal,
             &it.labels,
         );
         network["IPAM"]["Config"] =
             it.subnets.iter().map(|subnet| json!({ "Subnet": subnet })).collect();
+        if let Some(lan) = &it.lan {
+            let config =
+                json!({ "Subnet": lan.subnet, "Gateway": lan.gateway, "IPRange": lan.range });
+            network["IPAM"]["Config"] = json!([config]);
+            lan.parent.iter().for_each(|name| network["Options"]["parent"] = json!(name));
+        }
         // Docker Compose refuses a network without this label, which released agents did not set.
         if let Some(project) =
             it.labels.get(PROJECT_LABEL).filter(|_| !it.labels.contains_key(NETWORK_LABEL))
@@ -195,16 +205,18 @@ async fn inspect(call: &Call, name: &str) -> Reply {
 async fn create(call: &Call) -> Reply {
     let body = call.json()?;
     let name = text(&body["Name"]);
-    if !["", "bridge", "overlay"].contains(&text(&body["Driver"]))
-        || body["EnableIPv6"] == true
-        || body["Ingress"] == true
+    if !["", "bridge", "overlay", "macvlan"].contains(&text(&body["Driver"])) {
+        return Err(Refusal::unsupported("this network driver", OTHER_DRIVER));
+    }
+    if body["Ingress"] == true
         || body["EnableIPv4"] == false
         || body["ConfigOnly"] == true
+        || !is_unset(&body["ConfigFrom"])
         || !["", "default"].contains(&text(&body["IPAM"]["Driver"]))
     {
         return Err(Refusal::unsupported(
-            "other network drivers, IPv6 or ingress networks",
-            "every network is part of the cluster's overlay",
+            "IPAM drivers, or ingress, IPv6-only or configuration networks",
+            "create one IPv4 network with its subnet; it is valid on all nodes",
         ));
     }
     if BUILT_IN.contains(&network_name(name)) || name.contains('/') {
@@ -220,14 +232,35 @@ async fn create(call: &Call) -> Reply {
             return Err(Refusal::unsupported(option, next));
         }
     }
-    let configs = || items(&body["IPAM"]["Config"]);
-    let subnets =
-        configs().map(|config| text(&config["Subnet"])).filter(|subnet| !subnet.is_empty());
-    let subnets = subnets
+    let configs =
+        || items(&body["IPAM"]["Config"]).filter(|own| !text(&own["Subnet"]).contains(':'));
+    let given = |field: &'static str| {
+        configs().map(move |own| text(&own[field]).to_owned()).filter(|value| !value.is_empty())
+    };
+    let options = MacvlanOptions {
+        subnets: given("Subnet").collect(),
+        gateway: given("Gateway").next(),
+        range: given("IPRange").next(),
+        reserved: (configs().flat_map(|own| entries(&own["AuxiliaryAddresses"])))
+            .map(|(_, address)| text(address).to_owned())
+            .collect(),
+        options: entries(&body["Options"])
+            .map(|(key, own)| (key.clone(), text(own).to_owned()))
+            .collect(),
+    };
+    let lan =
+        (body["Driver"] == "macvlan").then(|| options.lan()).transpose().map_err(Refusal::bad)?;
+    let subnets = (given("Subnet").filter(|_| lan.is_none()))
         .map(|subnet| {
             subnet.parse().map_err(|_bad| Refusal::bad(format!("{subnet} is not an IPv4 subnet")))
         })
         .collect::<Result<_, _>>()?;
+    let mut unused = set_fields(&body["Options"]);
+    unused.extend(configs().flat_map(set_fields).filter(|field| field != "Subnet"));
+    unused.retain(|_| lan.is_none());
+    let has_ipv6 =
+        body["EnableIPv6"] == true || configs().count() < items(&body["IPAM"]["Config"]).count();
+    unused.extend(has_ipv6.then(|| "IPv6".to_owned()));
     let is_bridge = body["Driver"] != "overlay" && body["Scope"] != "swarm";
     let labels = entries(&body["Labels"]).map(|(key, it)| (key.clone(), text(it).to_owned()));
     let labels =
@@ -241,12 +274,11 @@ async fn create(call: &Call) -> Reply {
                 internal: body["Internal"] == true,
                 labels,
                 subnets,
+                lan,
             },
         )
         .await?;
     call.engine.events.other("network", "create", &id(call, name), name);
-    let mut unused = set_fields(&body["Options"]);
-    unused.extend(configs().flat_map(set_fields).filter(|field| field != "Subnet"));
     created(json!({
         "Id": id(call, name),
         "Warning":
@@ -271,14 +303,16 @@ async fn remove(call: &Call, network: &Value) -> Result<(), Refusal> {
 
 /// A stopped container keeps its networks, because it may be another node's.
 async fn prune(call: &Call) -> Reply {
-    let (filters, mut removed) = (call.filters(&["label", "label!"])?, Vec::new());
+    let (filters, mut removed) = (call.filters(&["label", "label!", "until"])?, Vec::new());
     let is_own = |it: &&Value| {
         text(&it["Options"]["starling.network"]).starts_with(&format!("{}/", call.namespace()))
     };
     let containers = call.containers().await?;
     let connections = Vec::from_iter(containers.iter().map(|it| inspect::connections(call, it)));
     let is_wanted = |network: &&Value| {
-        filters.has_labels(&network["Labels"])
+        // A network has no creation time, so none is known to be old enough.
+        filters.values("until").is_empty()
+            && filters.has_labels(&network["Labels"])
             && connections.iter().all(|own| own.get(text(&network["Name"])).is_none())
     };
     for network in all(call).await?.iter().filter(is_own).filter(is_wanted) {

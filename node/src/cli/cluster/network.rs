@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use gossip_core::container::{Lan, PortSpan};
 use gossip_core::overlay::Range;
 use gossip_core::spec::reference;
 use starling_api::job::container::pair;
 use starling_api::network::{
-    ConfigureOverlay, CreateNetwork, IssuedCertificates, NetworkView, OverlayView, PortView,
-    RetryCertificates, ServiceView,
+    ConfigureOverlay, CreateNetwork, IssuedCertificates, MacvlanOptions, NetworkView, OverlayView,
+    PortView, RetryCertificates, ServiceView,
 };
 use starling_api::text::segment;
+use starling_api::types::Complaint;
 use starling_core::view::Listing;
 
 use super::addresses::{self, AddressCommand};
@@ -39,6 +41,8 @@ pub(crate) enum NetworkCommand {
         /// Add a label
         #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
         label: Vec<(String, String)>,
+        #[command(flatten)]
+        lan: LanArgs,
         #[command(flatten)]
         ack: AckArgs,
     },
@@ -72,6 +76,39 @@ pub(crate) enum NetworkCommand {
         /// A route's host name [default: all]
         host: Option<String>,
     },
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LanArgs {
+    /// Give each container an address of its own on the nodes' LAN
+    #[arg(long, value_parser = ["macvlan"], requires = "subnet")]
+    driver: Option<String>,
+    /// The LAN's subnet, such as 192.168.1.0/24
+    #[arg(long, value_name = "RANGE", requires = "driver")]
+    subnet: Option<String>,
+    /// The LAN's router [default: the first address of the subnet]
+    #[arg(long, value_name = "ADDRESS", requires = "driver")]
+    gateway: Option<String>,
+    /// Where containers get their addresses; keep it outside the DHCP range [default: the subnet]
+    #[arg(long, value_name = "RANGE", requires = "driver")]
+    ip_range: Option<String>,
+    /// The interface of nodes that have no address in the subnet
+    #[arg(long, value_name = "INTERFACE", requires = "driver")]
+    parent: Option<String>,
+}
+
+impl LanArgs {
+    fn lan(self) -> Result<Option<Lan>, Complaint> {
+        let options = MacvlanOptions {
+            subnets: Vec::from_iter(self.subnet),
+            gateway: self.gateway,
+            range: self.ip_range,
+            reserved: Vec::new(),
+            options: self.parent.map(|name| ("parent".to_owned(), name)).into_iter().collect(),
+        };
+        let invalid = |why| Complaint::new("bad_subnet", "invalid macvlan network").because(why);
+        self.driver.map(|_| options.lan().map_err(invalid)).transpose()
+    }
 }
 
 #[derive(Args, Clone, Debug)]
@@ -113,12 +150,13 @@ pub(crate) async fn run(
         Format::Human | Format::Quiet => out.line(text),
     };
     match command {
-        NetworkCommand::Create { name, internal, label, ack } => {
+        NetworkCommand::Create { name, internal, label, lan, ack } => {
             client.wait_for_disks(ack);
             let request = CreateNetwork {
                 name,
                 internal,
                 subnets: Vec::new(),
+                lan: lan.lan()?,
                 labels: label.into_iter().collect(),
             };
             done(client.post("/v1/networks", &request, Patience::Ordinary).await?, &request.name)?;
@@ -199,20 +237,36 @@ pub(crate) async fn set_subnet(client: &mut Client, range: Range) -> Result<(), 
 }
 
 fn networks(all: &Listing<NetworkView>) -> Table {
-    let mut table = Table::new(["NAME", "INTERNAL", "JOBS"]);
+    let mut table = Table::new(["NAME", "INTERNAL", "LAN", "JOBS"]);
     for it in &all.items {
         let internal = if it.internal { "yes" } else { "no" };
-        table.row([reference(&it.namespace, &it.name), internal.to_owned(), it.jobs.join(", ")]);
+        let lan = it.lan.as_ref().map(|lan| lan.subnet.to_string()).unwrap_or_default();
+        table.row([
+            reference(&it.namespace, &it.name),
+            internal.to_owned(),
+            lan,
+            it.jobs.join(", "),
+        ]);
     }
-    table
+    table.without_empty("LAN")
 }
 
 fn services(all: &Listing<ServiceView>) -> Table {
-    let mut table =
-        Table::new(["NAME", "ADDRESS", "READY", "NETWORKS", "ALIASES", "INGRESS", "OPEN HERE"]);
+    let mut table = Table::new([
+        "NAME",
+        "ADDRESS",
+        "LAN",
+        "READY",
+        "NETWORKS",
+        "ALIASES",
+        "INGRESS",
+        "OPEN HERE",
+    ]);
     for it in &all.items {
-        let ports =
-            it.ports.iter().map(|it| format!("{}->{}/{}", it.published, it.target, it.protocol));
+        let ports = it.ports.iter().map(|port| {
+            let span = |first| PortSpan::new(first, port.count.unwrap_or(1), false);
+            format!("{}->{}/{}", span(port.published), span(port.target), port.protocol)
+        });
         let routes = it.routes.iter().map(|it| {
             format!(
                 "{}://{}{}->{}",
@@ -225,6 +279,7 @@ fn services(all: &Listing<ServiceView>) -> Table {
         table.row([
             reference(&it.namespace, &it.name),
             it.address.to_string(),
+            Vec::from_iter(it.lan_addresses.iter().map(ToString::to_string)).join(", "),
             format!("{}/{}", it.endpoints.iter().filter(|it| it.ready).count(), it.endpoints.len()),
             it.networks.join(", "),
             it.aliases.join(", "),
@@ -232,7 +287,7 @@ fn services(all: &Listing<ServiceView>) -> Table {
             open_here(&it.ports),
         ]);
     }
-    table.without_empty("ALIASES").without_empty("OPEN HERE")
+    table.without_empty("LAN").without_empty("ALIASES").without_empty("OPEN HERE")
 }
 
 /// The addresses of this node at which a service's ingress ports are open.

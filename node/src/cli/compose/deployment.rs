@@ -280,6 +280,7 @@ impl Deployment {
         let site = Site {
             copies,
             layout: &self.view.layout,
+            facilities: &self.view.facilities,
             namespace: &self.view.summary.namespace,
             home: &home,
             is_at_home,

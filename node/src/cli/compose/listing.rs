@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
+use gossip_core::container::PortSpec;
 use gossip_core::spec::{PROJECT_LABEL, reference};
 use serde_json::json;
 use starling_api::file::project::{ProjectJob, ProjectList, ProjectTask};
@@ -132,8 +133,11 @@ pub(super) async fn ps(
             for (job, ProjectTask { view, shipped, .. }) in owners.into_iter().zip(items) {
                 let mut tasks = job.spec.groups.iter().flat_map(|group| &group.tasks);
                 let image = tasks.find_map(|task| task.run.container().and(task.run.image()));
-                let ports = published(job, &view).map(|(address, port, is_udp)| {
-                    format!("{address}->{port}/{}", if is_udp { "udp" } else { "tcp" })
+                let ports = published(job, &view).map(|port| {
+                    let (last, protocol) =
+                        (port.host_span().last, if port.udp { "udp" } else { "tcp" });
+                    let rest = if port.count > 1 { format!("-{last}") } else { String::new() };
+                    format!("{}{rest}->{}/{protocol}", first_address(&port), port.container_span())
                 });
                 let ports = few(ports.collect()).join(", ");
                 let health = view.health.map_or("", |health| health.state.as_str()).to_owned();
@@ -173,31 +177,27 @@ pub(super) struct PortArgs {
     port: u16,
 }
 
-/// The address of each published port of a task that has not ended, with its target and whether it is UDP.
-fn published<'a>(
-    job: &'a ProjectJob,
-    task: &'a TaskView,
-) -> impl Iterator<Item = (SocketAddr, u16, bool)> + 'a {
-    let at = |host: Option<IpAddr>, port| SocketAddr::new(host.unwrap_or([0; 4].into()), port);
-    let own =
-        task.ports.iter().map(move |port| (at(port.host_ip, port.host), port.container, port.udp));
+/// The published ports of a task that has not ended.
+fn published<'a>(job: &'a ProjectJob, task: &'a TaskView) -> impl Iterator<Item = PortSpec> + 'a {
     let ingress =
         job.spec.groups.iter().filter_map(|group| group.networking()).flat_map(|own| &own.ingress);
-    let all = own.chain(ingress.map(move |port| (at(None, port.published), port.target, port.udp)));
-    all.filter(|_| !task.ended)
+    task.ports.iter().cloned().chain(ingress.map(PortSpec::from)).filter(|_| !task.ended)
+}
+
+fn first_address(port: &PortSpec) -> SocketAddr {
+    SocketAddr::new(port.host_ip.unwrap_or(IpAddr::from([0; 4])), port.host)
 }
 
 pub(super) fn port(args: &PortArgs, deployment: &Deployment, out: Output) -> Result<(), Failed> {
     let (job, task) = deployment.replica(&args.service, args.index)?;
     let wanted = (args.port, args.protocol == "udp");
-    let Some((address, ..)) =
-        published(job, &task.view).find(|(_, port, is_udp)| (*port, *is_udp) == wanted)
-    else {
+    let mut all = published(job, &task.view).flat_map(|range| range.singles());
+    let Some(port) = all.find(|port| (port.container, port.udp) == wanted) else {
         let complaint = Complaint::new(
             "no_such_port",
             format!("{} does not publish {}/{}", args.service, args.port, args.protocol),
         );
         return Err(complaint.hint("add it to `ports`, and run `starling compose up -d`").into());
     };
-    out.line(&address.to_string())
+    out.line(&first_address(&port).to_string())
 }

@@ -128,9 +128,15 @@ pub(super) async fn run(
 }
 
 /// The labels of a job that runs beside this one of a service. It belongs to no container of Docker's.
+///
+/// Proxies and schedulers find the service by its own labels, so this job lacks them. Traefik also takes
+/// containers without any, unless it is told not to.
 pub(super) fn one_off_labels(spec: &JobSpec) -> BTreeMap<String, String> {
     let mut labels = spec.labels.clone();
+    labels
+        .retain(|name, _| name.starts_with("com.docker.compose.") || name.starts_with("starling."));
     labels.remove(CONTAINER_LABEL);
+    labels.insert("traefik.enable".to_owned(), "false".to_owned());
     labels.insert(ONE_OFF_LABEL.to_owned(), "True".to_owned());
     labels
 }
@@ -202,8 +208,8 @@ fn add_host_options(
     let group = &mut spec.groups[0];
     let mut is_pinned = !args.publish.is_empty() && group.project_volume().is_none();
     let Program::Container(own) = &mut group.tasks[0].run else { return Ok(()) };
-    own.ports.extend(args.publish.iter().flat_map(Ports::on_node));
-    own.networking.ingress.extend(args.publish.iter().filter_map(Ports::ingress));
+    own.ports.extend(Ports::on_node(&args.publish));
+    own.networking.ingress.extend(Ports::ingress(&args.publish));
     for mut mount in args.volume.iter().cloned() {
         if let MountSpec::Bind { source, .. } = &mut mount {
             *source = gossip_core::container::normalize_path(

@@ -36,9 +36,13 @@ pub(crate) struct HealthArgs {
     /// Time after startup during which failures are ignored [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = times::parse)]
     health_start_period: Option<Duration>,
+    /// Time between health checks in the start period, until one succeeds [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    health_start_interval: Option<Duration>,
     /// Disable health checks, including the image's
     #[arg(long, conflicts_with_all = ["health_cmd", "health_interval", "health_timeout",
-        "health_retries", "health_start_period", "health_http", "health_tcp", "health_on_failure"])]
+        "health_retries", "health_start_period", "health_start_interval", "health_http", "health_tcp",
+        "health_on_failure"])]
     no_healthcheck: bool,
 }
 
@@ -53,6 +57,7 @@ impl From<HealthArgs> for HealthOptions {
             health_timeout: args.health_timeout,
             health_retries: args.health_retries,
             health_start_period: args.health_start_period,
+            health_start_interval: args.health_start_interval,
             no_healthcheck: args.no_healthcheck,
         }
     }

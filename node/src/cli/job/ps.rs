@@ -151,11 +151,9 @@ fn tasks(list: &Listing<TaskView>) -> Table {
 
 /// `31017->80,53->53/udp`; of many the first.
 fn ports(task: &TaskView) -> String {
-    let shown = task
-        .ports
-        .iter()
-        .take(PORTS_SHOWN_MAX)
-        .map(|it| format!("{}->{}{}", it.host, it.container, if it.udp { "/udp" } else { "" }));
+    let shown = task.ports.iter().take(PORTS_SHOWN_MAX).map(|it| {
+        format!("{}->{}{}", it.host_span(), it.container_span(), if it.udp { "/udp" } else { "" })
+    });
     let more = (task.ports.len() > PORTS_SHOWN_MAX).then(|| "...".to_owned());
     shown.chain(more).collect::<Vec<_>>().join(",")
 }

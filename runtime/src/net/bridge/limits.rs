@@ -25,8 +25,14 @@ pub(crate) struct Entrance {
     interface: u32,
 }
 
-/// The host ports that are not open on all addresses.
-pub(crate) type Limits = BTreeMap<(Protocol, u16), BTreeSet<Entrance>>;
+impl From<&Address> for Entrance {
+    fn from(own: &Address) -> Self {
+        Self { address: own.address, interface: own.index }
+    }
+}
+
+/// The ranges of host ports that are not open on all addresses, by their first and last ports.
+pub(crate) type Limits = BTreeMap<(Protocol, u16, u16), BTreeSet<Entrance>>;
 
 /// The host's addresses in the subnets of `nodes`, and the floating addresses of its subnets. Those are
 /// included before the host takes them, so that a takeover needs no agent.
@@ -52,10 +58,10 @@ pub(super) fn add_rules(all: &mut Ruleset, limits: &Limits, bridge: &str) {
         return;
     }
     let (any, mut chains, mut ports) = (Rule::default, BTreeMap::new(), Vec::new());
-    for ((protocol, port), entrances) in limits {
+    for ((protocol, first, last), entrances) in limits {
         let next = chains.len();
         let chain = chains.entry(entrances).or_insert_with(|| format!("entrances-{next}"));
-        ports.push(any().for_original_port(*protocol, *port).jump(chain));
+        ports.push(any().for_original_ports(*protocol, *first, *last).jump(chain));
     }
     for (entrances, chain) in chains {
         let admit = |entrance: &Entrance| {
@@ -110,9 +116,9 @@ mod tests {
         add_rules(&mut all, &Limits::new(), "star-a");
         assert!(all.chains.is_empty());
         let limits = Limits::from([
-            ((Protocol::Tcp, 53), lan.clone()),
-            ((Protocol::Tcp, 80), BTreeSet::new()),
-            ((Protocol::Udp, 53), lan),
+            ((Protocol::Tcp, 53, 53), lan.clone()),
+            ((Protocol::Tcp, 80, 82), BTreeSet::new()),
+            ((Protocol::Udp, 53, 53), lan),
         ]);
         add_rules(&mut all, &limits, "star-a");
         assert_eq!((all.chains.len(), all.chains[PORTS].rules.len()), (4, 3));

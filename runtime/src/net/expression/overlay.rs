@@ -134,10 +134,15 @@ impl Rule {
         self.compare(Must::Be, vec![CT_ORIGINAL])
     }
 
-    /// The connection was opened to this IPv4 port, before any translation.
-    pub(in crate::net) fn for_original_port(self, protocol: Protocol, port: u16) -> Self {
+    /// The connection was opened to one of these IPv4 ports, before any translation.
+    pub(in crate::net) fn for_original_ports(
+        self,
+        protocol: Protocol,
+        first: u16,
+        last: u16,
+    ) -> Self {
         let rule = self.ip_version(Family::V4).ip_protocol(number(protocol));
-        rule.load_original(CT_PORT).compare(Must::Be, port.to_be_bytes().into())
+        rule.load_original(CT_PORT).between(first.to_be_bytes().into(), last.to_be_bytes().into())
     }
 
     /// The connection was opened to this address, before any translation.
@@ -169,6 +174,17 @@ impl Rule {
     pub(in crate::net) fn for_ports(self, first: u16, last: u16) -> Self {
         self.load(TRANSPORT_HEADER, DESTINATION_PORT, 2)
             .between(first.to_be_bytes().into(), last.to_be_bytes().into())
+    }
+
+    pub(in crate::net) fn for_port_range(
+        self,
+        protocol: Protocol,
+        ports: &RangeInclusive<u16>,
+    ) -> Self {
+        match (*ports.start(), *ports.end()) {
+            (first, last) if first == last => self.for_port(protocol, first),
+            (first, last) => self.ip_protocol(number(protocol)).for_ports(first, last),
+        }
     }
 
     pub(in crate::net) fn in_range(mut self, field: Field, range: &RangeInclusive<IpAddr>) -> Self {

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::election::{Election, Send, TICK};
-use self::lan::{Arp, Interface};
+use self::lan::Interface;
 use super::plan::{Floating, FloatingStatus};
+use crate::net::arp::Arp;
 use crate::net::route::{self, Address};
 use crate::net::wire::{Wire, WireError};
 use crate::order::chain;
@@ -189,7 +190,12 @@ impl Candidate {
         if let Some(interface) = found {
             let gateway = interface.gateway(wire)?;
             let election = Election::new(interface.mac, gateway.is_some(), holds);
-            self.seat = Some(Seat { interface, gateway, arp: Arp::open(&interface)?, election });
+            self.seat = Some(Seat {
+                interface,
+                gateway,
+                arp: Arp::open(interface.index, interface.mac)?,
+                election,
+            });
         }
         Ok(())
     }
@@ -254,7 +260,7 @@ pub fn probe_address(address: Ipv4Addr) -> io::Result<AddressProbe> {
     if [interface.subnet.base(), interface.subnet.last()].contains(&address) {
         return Ok(AddressProbe::Reserved);
     }
-    let arp = Arp::open(&interface)?;
+    let arp = Arp::open(interface.index, interface.mac)?;
     for _ in 0..PROBES {
         arp.request(None, Ipv4Addr::UNSPECIFIED, address);
         thread::sleep(TICK);

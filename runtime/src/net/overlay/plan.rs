@@ -13,7 +13,7 @@ use crate::container::{Protocol, Publish};
 use crate::net::Subnet;
 
 /// Raise it when the documents change. An agent replaces a daemon of another version.
-const PROTOCOL: u32 = 10;
+const PROTOCOL: u32 = 11;
 
 /// Raise it when a daemon cannot use the interfaces and routes of an earlier one.
 const LAYOUT: u32 = 1;
@@ -101,7 +101,7 @@ pub struct Plan {
     pub excluded: Vec<Subnet>,
     /// The ports that this node's tasks publish themselves. Ingress leaves them alone.
     #[serde(skip)]
-    pub plain_ports: BTreeSet<(Protocol, u16)>,
+    pub plain_ports: Vec<Publish>,
     /// The ingress ports that are not open on all addresses, each with the addresses of the nodes that
     /// run its service. The bridge enforces this.
     #[serde(skip)]
@@ -121,8 +121,10 @@ pub struct Floating {
     pub address: Ipv4Addr,
     /// Otherwise this node holds it only while no other does.
     pub is_preferred: bool,
-    /// The MAC addresses of the draining and unfit nodes, from which it is taken at once.
+    /// The MAC addresses of the worse holders, such as draining nodes, from which it is taken at once.
     pub leaving: Vec<[u8; 6]>,
+    /// Those of the better holders, to which it is yielded at once.
+    pub successors: Vec<[u8; 6]>,
 }
 
 /// A floating address on one of this host's LANs.

@@ -53,22 +53,22 @@ const SYSCTLS: [(&str, &str); 10] = [
 
 /// An IPv4 route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Route {
-    pub(super) to: Subnet,
-    pub(super) interface: u32,
-    pub(super) gateway: Option<Ipv4Addr>,
-    pub(super) source: Option<Ipv4Addr>,
-    pub(super) mtu: Option<u16>,
-    pub(super) metric: u32,
+pub(in crate::net) struct Route {
+    pub(in crate::net) to: Subnet,
+    pub(in crate::net) interface: u32,
+    pub(in crate::net) gateway: Option<Ipv4Addr>,
+    pub(in crate::net) source: Option<Ipv4Addr>,
+    pub(in crate::net) mtu: Option<u16>,
+    pub(in crate::net) metric: u32,
 }
 
 impl Route {
-    pub(super) fn new(to: Subnet, interface: u32) -> Self {
+    pub(in crate::net) fn new(to: Subnet, interface: u32) -> Self {
         Self { to, interface, gateway: None, source: None, mtu: None, metric: 0 }
     }
 
     /// Adds it, or replaces the route to the same destination with the same metric.
-    pub(super) fn put(self, wire: &mut Wire) -> Result<(), WireError> {
+    pub(in crate::net) fn put(self, wire: &mut Wire) -> Result<(), WireError> {
         wire.ask(NLM_F_CREATE | NLM_F_REPLACE, RouteNetlinkMessage::NewRoute(self.message()))
     }
 
@@ -110,7 +110,7 @@ pub(super) fn single(address: Ipv4Addr) -> Subnet {
     Subnet::around(address, 32)
 }
 
-pub(super) fn failed(step: &str) -> impl Fn(WireError) -> StepError {
+pub(in crate::net) fn failed(step: &str) -> impl Fn(WireError) -> StepError {
     move |source| StepError::Kernel { step: step.to_owned(), source }
 }
 
@@ -150,11 +150,11 @@ pub(super) fn has_uplink(router: &Host, address: Ipv4Addr) -> bool {
     })
 }
 
-/// Connects a container to the router as its `eth0`, in place of any earlier connection.
+/// Connects a container to the router by its `interface`, in place of any earlier connection.
 pub(super) fn plug(
     wire: &mut Wire,
     config: &Config,
-    (task, number): (&str, u32),
+    (task, number, interface): (&str, u32, &str),
     (fixed, excluded): (&[FixedRange], &[Subnet]),
     netns: BorrowedFd<'_>,
 ) -> Result<(), StepError> {
@@ -166,7 +166,7 @@ pub(super) fn plug(
         (config.block.nth(number), format!("task{number}"), FIRST_INDEX + number);
     let cable = Cable {
         near: &near,
-        far: INSIDE,
+        far: interface,
         far_mac: Mac::of(address),
         mtu: MTU.into(),
         bridge: None,
@@ -177,14 +177,14 @@ pub(super) fn plug(
         if route::make_cable(wire, &cable).is_err() {
             // The kernel removes the interfaces of an earlier start, or an earlier router, lazily.
             route::remove_link(wire, &near)?;
-            route::remove_link(&mut inside, INSIDE)?;
+            route::remove_link(&mut inside, interface)?;
             route::make_cable(wire, &cable)?;
         }
         route::raise(wire, &near, &[])?;
         Route { source: Some(config.node_address()), ..Route::new(single(address), index) }
             .put(wire)?;
-        let own = route::index(&mut inside, INSIDE)?.unwrap_or_default();
-        route::raise(&mut inside, INSIDE, &[])?;
+        let own = route::index(&mut inside, interface)?.unwrap_or_default();
+        route::raise(&mut inside, interface, &[])?;
         route::add_address(&mut inside, own, address, single(address))?;
         Route::new(single(GATEWAY), own).put(&mut inside)?;
         for part in config.range.without(excluded) {

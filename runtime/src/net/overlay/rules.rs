@@ -72,10 +72,12 @@ fn balance(all: &mut Ruleset, config: &Config, plan: &Plan, pools: &Pools) {
         bucket.push(any().for_address(Must::Be, service.address.into()).jump(&chain));
         // Without a rule, a connection reaches the daemon.
         let pool = if plan.ingress.held.contains(&service.address) { &[] } else { pool };
-        for port in &service.ingress {
-            let chain = format!("ingress-{}-{}", port.protocol, port.host_port);
-            all.chain(&chain, None, choices(pool, Some(port.port)));
-            ports.push(any().for_port(port.protocol, port.host_port).jump(&chain));
+        for publish in &service.ingress {
+            for (outer, inner) in publish.rules() {
+                let chain = format!("ingress-{}-{}", publish.protocol, outer.start());
+                all.chain(&chain, None, choices(pool, inner));
+                ports.push(any().for_port_range(publish.protocol, &outer).jump(&chain));
+            }
         }
     }
     let mut services = Vec::new();

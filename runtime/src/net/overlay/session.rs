@@ -27,6 +27,7 @@ use super::host_routes::HostRoutes;
 use super::plan::{Config, FixedRange, Plan, Request, Start, Status, Update};
 use super::router::{self, UPLINK};
 use crate::container::Publish;
+use crate::net::plan::INSIDE;
 use crate::net::route::{self, Address, Host};
 use crate::net::wire::{Wire, WireError};
 use crate::net::{Bridge, Subnet, executor};
@@ -415,17 +416,18 @@ impl Session {
         }
     }
 
-    /// Connects a container and returns its address.
+    /// Connects a container and returns its address. One that is on a LAN has its `eth0` there.
     pub(crate) fn plug(
         &mut self,
         task: &str,
-        number: u16,
+        (number, is_on_lan): (u16, bool),
         netns: BorrowedFd<'_>,
     ) -> Result<Ipv4Addr, String> {
         let number = u32::from(number);
         let fixed = self.fixed.get(&number).map_or(&[][..], Vec::as_slice);
         let excluded = self.sent.as_ref().map_or(&[][..], |plan| &plan.excluded);
-        router::plug(&mut self.wire, &self.config, (task, number), (fixed, excluded), netns)
+        let port = (task, number, if is_on_lan { "cluster0" } else { INSIDE });
+        router::plug(&mut self.wire, &self.config, port, (fixed, excluded), netns)
             .map_err(|it| chain(&it))?;
         self.outdated.remove(&number);
         self.plugged.retain(|_, it| *it != number);

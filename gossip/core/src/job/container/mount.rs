@@ -1,11 +1,72 @@
 //! What else of its node a container sees: directories, volumes, memory, devices.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use super::error::{BadContainer, absolute};
 
 /// Each node has its own, or none.
 pub const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+/// What is at or below these belongs to the kernel or to a system service. No application keeps data there.
+const SYSTEM_TREES: [&str; 14] = [
+    "/dev/log",
+    "/etc/hostname",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/lib/modules",
+    "/proc",
+    "/run/avahi-daemon",
+    "/run/containerd",
+    "/run/dbus",
+    "/run/log",
+    "/run/systemd",
+    "/run/udev",
+    "/sys",
+    "/usr/lib/modules",
+];
+
+/// The same, for a container that only reads there.
+const READ_ONLY_SYSTEM_TREES: [&str; 15] = [
+    "/boot",
+    "/dev/disk",
+    "/etc/ca-certificates",
+    "/etc/group",
+    "/etc/hosts",
+    "/etc/passwd",
+    "/etc/pki/ca-trust",
+    "/etc/pki/tls/certs",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs",
+    "/usr/share/ca-certificates",
+    "/usr/src",
+    "/var/lib/dbus",
+    "/var/lib/docker",
+    "/var/log/journal",
+];
+
+/// One node's device of these names is as good as another's.
+const GENERIC_DEVICES: [&str; 14] = [
+    "/dev/dri",
+    "/dev/full",
+    "/dev/fuse",
+    "/dev/kmsg",
+    "/dev/kvm",
+    "/dev/net",
+    "/dev/null",
+    "/dev/ppp",
+    "/dev/random",
+    "/dev/uinput",
+    "/dev/urandom",
+    "/dev/vhost-net",
+    "/dev/vhost-vsock",
+    "/dev/zero",
+];
+
+fn is_below(path: &str, trees: &[&str]) -> bool {
+    normalize_path(path) == path && trees.iter().any(|tree| Path::new(path).starts_with(tree))
+}
 
 /// Something else a container sees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +174,13 @@ pub struct DeviceSpec {
     pub read_only: bool,
 }
 
+impl DeviceSpec {
+    /// Whether the device of that name on another node would do.
+    pub fn is_generic(&self) -> bool {
+        is_below(&self.source, &GENERIC_DEVICES)
+    }
+}
+
 impl MountSpec {
     /// Where it is in the container: of two at one place the first would never be seen.
     pub fn target(&self) -> &str {
@@ -145,6 +213,19 @@ impl MountSpec {
         let is_time_zone =
             TIME_ZONE_FILES.contains(&source.as_str()) || source.starts_with("/usr/share/zoneinfo");
         source == "/dev/null" || (*read_only && is_time_zone)
+    }
+
+    /// Whether it binds a part of the operating system, for which that of another node would do.
+    pub fn is_system_path(&self) -> bool {
+        let Self::Bind { source, read_only, .. } = self else { return false };
+        let in_run = source.strip_prefix("/var").filter(|rest| Path::new(rest).starts_with("/run"));
+        let path = in_run.unwrap_or(source);
+        let is_readable =
+            ["/", "/var/log"].contains(&path) || is_below(path, &READ_ONLY_SYSTEM_TREES);
+        path == "/run"
+            || is_below(path, &SYSTEM_TREES)
+            || is_below(path, &GENERIC_DEVICES)
+            || (*read_only && is_readable)
     }
 
     /// Whether it is a volume without a name.
@@ -185,6 +266,37 @@ impl MountSpec {
                 share.server().map_err(BadContainer::Share).and_then(|_| absolute("mounts", target))
             }
             Self::Tmpfs { target, .. } => absolute("mounts", target),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_paths_hold_no_data_and_no_physical_device() {
+        let is_system = |source: &str, read_only| {
+            let (source, target) = (source.to_owned(), "/mnt".to_owned());
+            MountSpec::Bind { source, target, read_only, options: MountOptions::default() }
+                .is_system_path()
+        };
+        for path in [
+            "/lib/modules",
+            "/var/run",
+            "/var/run/dbus/system_bus_socket",
+            "/sys/fs",
+            "/dev/net/tun",
+        ] {
+            assert!(is_system(path, false), "{path}");
+        }
+        for path in ["/", "/var/log", "/var/lib/docker/containers", "/etc/passwd"] {
+            assert!(is_system(path, true) && !is_system(path, false), "{path}");
+        }
+        for path in
+            ["/dev", "/dev/ttyUSB0", "/run/media/disk", "/sysroot", "/var/log/nginx", "/sys/../srv"]
+        {
+            assert!(!is_system(path, true), "{path}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::PARTS_MAX;
+use super::{IngressPort, LanEndpoint, MacAddress, PARTS_MAX};
 use crate::job::object_ref::check_object_name;
 use crate::job::slot::check_name;
 use crate::job::spec::DEFAULT_NAMESPACE;
@@ -49,15 +49,12 @@ pub struct Networking {
     /// Fixed addresses by network, at which the containers of its node reach it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<String, Ipv4Addr>,
-}
-
-/// A port that leads to a ready replica, also from the nodes that run none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IngressPort {
-    pub published: u16,
-    pub target: u16,
-    #[serde(default)]
-    pub udp: bool,
+    /// The MAC addresses that it asks for, by macvlan network.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub macs: BTreeMap<String, MacAddress>,
+    /// What it has got on each macvlan network.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lans: BTreeMap<String, LanEndpoint>,
 }
 
 /// Sends HTTP requests for a host and path prefix to a port of the job.
@@ -132,6 +129,8 @@ impl Networking {
             self.routes.len(),
             self.alias_networks.len(),
             self.addresses.len(),
+            self.macs.len(),
+            self.lans.len(),
         ];
         if counts.into_iter().any(|count| count > PARTS_MAX) {
             return Err(format!(
@@ -141,13 +140,13 @@ impl Networking {
         self.networks.iter().try_for_each(|name| check_network(name))?;
         let links = self.links.keys().chain(self.links.values());
         self.aliases.iter().chain(links).try_for_each(|name| check_dns_name(name))?;
-        let mut seen = BTreeSet::new();
-        for IngressPort { published, target, udp } in &self.ingress {
-            if *published == 0 || *target == 0 {
+        for (at, port) in self.ingress.iter().enumerate() {
+            if port.published == 0 || port.target == 0 {
                 return Err("an ingress port needs a published and a target port".to_owned());
             }
-            if !seen.insert((published, udp)) {
-                return Err(format!("ingress port {published} is published twice"));
+            let mut earlier = self.ingress[..at].iter().map(IngressPort::host_span);
+            if let Some(twice) = earlier.find_map(|other| other.first_shared(port.host_span())) {
+                return Err(format!("ingress port {twice} is published twice"));
             }
         }
         self.routes.iter().try_for_each(Route::check)

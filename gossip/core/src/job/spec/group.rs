@@ -238,7 +238,7 @@ impl GroupSpec {
 
     /// Whether a copy leaves files on its node for the next one.
     pub fn keeps_files(&self) -> bool {
-        self.mounts().any(MountSpec::is_kept) || self.tasks.iter().any(|it| it.has_image_volumes)
+        self.writes_host_paths() || self.writes_volumes()
     }
 
     /// Whether it has a writable volume: named, anonymous or declared by an image.
@@ -247,9 +247,9 @@ impl GroupSpec {
             || self.tasks.iter().any(|it| it.has_image_volumes)
     }
 
-    /// The host paths that it mounts, each with whether it is writable.
+    /// The host paths that it mounts, each with whether it is writable. Omits those that follow its project.
     pub fn binds(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.mounts().filter_map(|mount| match mount {
+        self.mounts().filter(|mount| !self.follows_with(mount)).filter_map(|mount| match mount {
             MountSpec::Bind { source, read_only, .. } => Some((source.as_str(), !read_only)),
             _ => None,
         })

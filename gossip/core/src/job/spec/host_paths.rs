@@ -7,15 +7,21 @@ use super::{CONTAINER_LABEL, GroupSpec, JobSpec};
 use crate::id::NodeId;
 use crate::job::container::{MountSpec, RootSpec, TIME_ZONE_FILES};
 
+fn source_on_one_node(mount: &MountSpec) -> Option<&str> {
+    let MountSpec::Bind { source, .. } = mount else { return None };
+    // The time zone is often mounted without `:ro`.
+    (!mount.is_on_every_node() && !TIME_ZONE_FILES.contains(&source.as_str())).then_some(source)
+}
+
 impl GroupSpec {
-    /// The sources of its bind mounts, without those that every node has.
+    /// The sources of its bind mounts, without those that every node has or that follow its project.
     pub fn host_paths(&self) -> impl Iterator<Item = &str> {
-        let sources = self.mounts().filter_map(|mount| match mount {
-            MountSpec::Bind { source, .. } if !mount.is_on_every_node() => Some(source.as_str()),
-            _ => None,
-        });
-        // The time zone is often mounted without `:ro`.
-        sources.filter(|source| !TIME_ZONE_FILES.contains(source))
+        self.mounts().filter(|mount| !self.follows_with(mount)).filter_map(source_on_one_node)
+    }
+
+    /// Whether the mount is a system path of whichever node has the project volume.
+    pub fn follows_with(&self, mount: &MountSpec) -> bool {
+        self.project_volume().is_some() && mount.is_system_path()
     }
 
     pub fn has_host_paths(&self) -> bool {
@@ -42,7 +48,10 @@ impl GroupSpec {
 
     /// The node that its host paths pin it to. A global job has no source node.
     pub fn path_pin(&self) -> Option<NodeId> {
-        self.source_node.filter(|_| !self.selects_nodes() && self.has_node_paths())
+        // The pin is part of the stored form, so system paths count here as they always have.
+        let has_paths =
+            || self.has_node_paths() || self.mounts().any(|own| source_on_one_node(own).is_some());
+        self.source_node.filter(|_| !self.selects_nodes() && has_paths())
     }
 }
 

@@ -45,7 +45,13 @@ impl AppPort {
     pub fn mappings(self) -> impl Iterator<Item = PortSpec> {
         let protocols = [self.tcp.then_some(false), self.udp.then_some(true)].into_iter().flatten();
         protocols.filter_map(move |udp| {
-            Some(PortSpec { host_ip: None, host: self.on_host()?, container: self.inside(), udp })
+            Some(PortSpec {
+                host_ip: None,
+                host: self.on_host()?,
+                container: self.inside(),
+                udp,
+                count: 1,
+            })
         })
     }
 

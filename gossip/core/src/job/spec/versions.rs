@@ -5,12 +5,12 @@
 //! a new row, which lets that release still run the jobs without it.
 
 use super::{GroupSpec, Heal, JobSpec, OnLoss, Program, TaskSpec};
-use crate::job::container::{MountSpec, Tls};
+use crate::job::container::{ContainerSpec, MountSpec, Networking, Tls};
 use crate::job::limits::LimitKind;
 use crate::job::pool::ITEMS_MAX;
 
 /// The newest format that this build reads and writes.
-pub const SPEC_VERSION: u32 = 28;
+pub const SPEC_VERSION: u32 = 29;
 
 pub(super) const FIRST_VERSION: u32 = 1;
 
@@ -71,7 +71,14 @@ fn group_format(group: &GroupSpec) -> u32 {
                 routes.any(|route| route.tls == Some(Tls::Cluster))
             }),
         ),
+        (29, any(|task| task.health.as_ref().is_some_and(|own| own.start_interval_ms.is_some()))),
+        (29, any(|task| task.run.container().is_some_and(has_ranges_or_lans))),
     ])
+}
+
+fn has_ranges_or_lans(container: &ContainerSpec) -> bool {
+    let Networking { macs, lans, .. } = &container.networking;
+    !macs.is_empty() || !lans.is_empty() || container.published_ports().any(|port| port.count != 1)
 }
 
 fn highest(rows: impl IntoIterator<Item = (u32, bool)>) -> u32 {

@@ -133,6 +133,7 @@ pub(super) async fn run_commands(
             interval_ms: 0,
             timeout_ms: COMMAND_WITHIN_MS,
             start_period_ms: 0,
+            start_interval_ms: 0,
             retries: 0,
         };
         if let Answer::Badly { output } = health::ask(&agent.runtime, id, &check).await {

@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use gossip_core::container::{
-    ContainerSpec, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, PortSpec, RootSpec, Trust,
+    ContainerSpec, DeviceSpec, ImageSpec, LanEndpoint, MountSpec, NetworkSpec, PortSpec, RootSpec,
+    Trust,
 };
 use gossip_core::id::{ContentHash, JobId};
 use gossip_core::limits::IoSpec;
@@ -28,8 +29,8 @@ use gossip_core::spec::{GroupSpec, JobSpec, LogSpec, Program, Streams, TaskSpec}
 use runtime::cgroup::{self, IoLimit};
 use runtime::image::{Digest, ImageConfig};
 use runtime::{
-    Access, Changes, Clocks, Container, Device, Ids, Init, Limits, Mount, MountOptions, Names,
-    Network, Place, Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, Sharing,
+    Access, Changes, Clocks, Container, Device, Ids, Init, LanPort, Limits, Mount, MountOptions,
+    Names, Network, Place, Process, Protocol, Publish, Rlimit, Root, SHM_BYTES, Seccomp, Sharing,
     SystemPaths, TaskId,
 };
 use starling_api::job::resources::CPU_SHARES;
@@ -324,6 +325,7 @@ fn container(spec: &ContainerSpec, launch: &Launch) -> Container {
         changes: if spec.read_only { Changes::Refused } else { Changes::Disk },
         ids: if spec.has_trust(Trust::HostIds) { Ids::Host } else { Ids::Own },
         network: network(spec, launch),
+        lans: spec.networking.lans.values().map(lan_port).collect(),
         hostname: Some(hostname(spec, launch)),
         names: names(&spec.names),
         mounts: spec.mounts.iter().map(mount).collect(),
@@ -411,12 +413,24 @@ fn network(spec: &ContainerSpec, launch: &Launch) -> Network {
     }
 }
 
-fn publish(port: &PortSpec) -> Publish {
+pub(crate) fn publish(port: &PortSpec) -> Publish {
     Publish {
         host_ip: port.host_ip,
         host_port: port.host,
         port: port.container,
         protocol: if port.udp { Protocol::Udp } else { Protocol::Tcp },
+        more: port.count.saturating_sub(1),
+        is_floating: false,
+    }
+}
+
+pub(crate) fn lan_port(own: &LanEndpoint) -> LanPort {
+    LanPort {
+        parent: own.parent.clone(),
+        subnet: runtime::net::Subnet::around(own.subnet.network(), own.subnet.prefix_len()),
+        gateway: own.gateway,
+        address: own.address,
+        mac: own.mac.octets(),
     }
 }
 

@@ -454,7 +454,14 @@ mod tests {
 
     #[test]
     fn every_cause_has_its_flag_its_hint_and_who_is_at_fault() {
-        let publish = Publish { host_ip: None, host_port: 80, port: 81, protocol: Protocol::Tcp };
+        let publish = Publish {
+            host_ip: None,
+            host_port: 80,
+            port: 81,
+            protocol: Protocol::Tcp,
+            more: 0,
+            is_floating: false,
+        };
         let hinted = |text: &str, field: &str| format!("{text}{HINT}{}", word(field).hint);
         let limit = "cannot limit the task: io_weight is asked for";
         let cases = [

@@ -64,7 +64,7 @@ fn publish(ports: &mut Vec<PortSpec>, exposed: &[String]) -> Result<(), ServiceE
         };
         let udp = protocol == "udp";
         if !ports.iter().any(|it| (it.container, it.udp) == (container, udp)) {
-            ports.push(PortSpec { host_ip: None, host: 0, container, udp });
+            ports.push(PortSpec { host_ip: None, host: 0, container, udp, count: 1 });
         }
     }
     Ok(())

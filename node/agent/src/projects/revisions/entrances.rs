@@ -1,6 +1,6 @@
 //! Moves published ports and routes between the services of one project.
 
-use gossip_core::container::Route;
+use gossip_core::container::{PortSpan, Route};
 use gossip_core::spec::{JobSpec, Program};
 use starling_api::file::project::{Replace, UpRequest};
 
@@ -12,7 +12,7 @@ use crate::projects::replace::check_ports;
 /// What only one job can have.
 #[derive(Debug, PartialEq, Eq)]
 enum Entrance {
-    Port { number: u16, is_udp: bool },
+    Ports(PortSpan),
     Route { host: String, path: String },
 }
 
@@ -21,15 +21,19 @@ impl Entrance {
         Self::Route { host: route.host.clone(), path: route.path.clone() }
     }
 
+    fn overlaps(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Ports(own), Self::Ports(theirs)) => own.overlaps(*theirs),
+            _ => self == other,
+        }
+    }
+
     fn of(spec: &JobSpec) -> Vec<Self> {
         let tasks = spec.groups.iter().flat_map(|group| &group.tasks);
         let mut all = Vec::new();
         for own in tasks.filter_map(|task| task.run.container()) {
-            let plain = own.ports.iter().map(|port| (port.host, port.udp));
-            let ports =
-                plain.chain(own.networking.ingress.iter().map(|port| (port.published, port.udp)));
-            let fixed = ports.filter(|(number, _)| *number != 0);
-            all.extend(fixed.map(|(number, is_udp)| Self::Port { number, is_udp }));
+            let fixed = own.published_ports().filter(|port| port.host != 0);
+            all.extend(fixed.map(|port| Self::Ports(port.host_span())));
             all.extend(own.networking.routes.iter().map(Self::route));
         }
         all
@@ -40,12 +44,12 @@ impl Entrance {
 pub(in crate::projects) fn without_held(replaced: &[Member], spec: &JobSpec) -> JobSpec {
     let jobs = replaced.iter().filter_map(|member| member.job.as_ref());
     let held = Vec::from_iter(jobs.flat_map(|job| Entrance::of(&job.spec)));
-    let is_new = |number, is_udp| !held.contains(&Entrance::Port { number, is_udp });
+    let is_new = |ports| !held.iter().any(|own| own.overlaps(&Entrance::Ports(ports)));
     let mut wanted = spec.clone();
     for task in wanted.tasks_mut() {
         let Program::Container(own) = &mut task.run else { continue };
-        own.ports.retain(|port| is_new(port.host, port.udp));
-        own.networking.ingress.retain(|port| is_new(port.published, port.udp));
+        own.ports.retain(|port| is_new(port.host_span()));
+        own.networking.ingress.retain(|port| is_new(port.host_span()));
         own.networking.routes.retain(|route| !held.contains(&Entrance::route(route)));
     }
     wanted
@@ -78,14 +82,16 @@ pub(super) fn loses_any(member: &Member, request: &UpRequest) -> bool {
     let mut wanted = request.services.values().flat_map(|service| Entrance::of(&service.spec));
     !member.is_one_off()
         && !released.is_empty()
-        && wanted.any(|entrance| released.contains(&entrance))
+        && wanted.any(|entrance| {
+            !kept.contains(&entrance) && released.iter().any(|own| own.overlaps(&entrance))
+        })
 }
 
-/// The name of each ingress port for TCP and of each route, with the container's port.
+/// The name of each single port for TCP and of each route, with the container's port.
 pub(super) fn targets(spec: &JobSpec) -> Vec<(String, u16)> {
     let mut all = Vec::new();
     for own in spec.groups.iter().filter_map(|group| group.networking()) {
-        let ports = own.ingress.iter().filter(|port| !port.udp);
+        let ports = own.ingress.iter().filter(|port| !port.udp && port.count == 1);
         all.extend(ports.map(|port| (format!("port {}", port.published), port.target)));
         all.extend(
             own.routes
@@ -94,7 +100,8 @@ pub(super) fn targets(spec: &JobSpec) -> Vec<(String, u16)> {
         );
     }
     for task in spec.groups.iter().flat_map(|group| &group.tasks) {
-        let ports = task.ports().iter().filter(|port| !port.udp && port.host != 0);
+        let ports =
+            task.ports().iter().filter(|port| !port.udp && port.host != 0 && port.count == 1);
         all.extend(ports.map(|port| (format!("port {}", port.host), port.container)));
     }
     all

@@ -212,9 +212,16 @@ impl Projects {
                 own.namespace == project.namespace
                     && own.labels.get(PROJECT_LABEL) == Some(&project.name)
             });
-            let wanted = |NetworkView { name, namespace, internal, labels, subnets, .. }| {
-                CreateNetwork { name: format!("{namespace}/{name}"), internal, labels, subnets }
-            };
+            let wanted =
+                |NetworkView { name, namespace, internal, labels, subnets, lan, .. }| {
+                    CreateNetwork {
+                        name: format!("{namespace}/{name}"),
+                        internal,
+                        labels,
+                        subnets,
+                        lan,
+                    }
+                };
             next.prerequisites.networks = all.into_iter().map(wanted).collect();
         }
         let own = BTreeSet::from_iter(current.values().map(|(name, _)| name));

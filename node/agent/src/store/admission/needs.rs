@@ -24,6 +24,9 @@ use starling_api::frameworks::kubernetes::pod::resource_of;
 /// The host files that any job may mount read-only.
 const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
+/// Each port of a range is reviewed by itself.
+const PORTS_MAX: usize = 1024;
+
 /// A port of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Port {
@@ -421,7 +424,10 @@ impl Needs<'_> {
             }
             NetworkSpec::Bridge | NetworkSpec::None => {}
         }
-        for &PortSpec { host, udp, host_ip: _, container: _ } in ports {
+        let count: usize = container.published_ports().map(|port| usize::from(port.count)).sum();
+        self.admin_if(count > PORTS_MAX, &format!("it publishes more than {PORTS_MAX} ports"));
+        let singles = ports.iter().flat_map(PortSpec::singles).take(PORTS_MAX);
+        for PortSpec { host, udp, host_ip: _, container: _, count: _ } in singles {
             if host == 0 {
                 self.node_ports(&pool::ports().1.ports());
             } else if has_offer {
@@ -453,10 +459,13 @@ impl Needs<'_> {
             publish_not_ready: _,
             alias_networks: _,
             addresses: _,
+            macs: _,
+            lans: _,
         } = networking;
         self.networks(networking);
-        for &IngressPort { published, udp, target: _ } in ingress {
-            self.all.extend(Need::ingress(published, udp));
+        for port in ingress.iter().flat_map(|range| PortSpec::from(range).singles()).take(PORTS_MAX)
+        {
+            self.all.extend(Need::ingress(port.host, port.udp));
         }
         routes.iter().for_each(|route| self.route(route, true));
     }
@@ -489,6 +498,7 @@ impl Needs<'_> {
             !networking.addresses.is_empty(),
             "it has a fixed address, which could hide another host",
         );
+        self.admin_if(!networking.lans.is_empty(), "it is on the LAN of its host");
         let mut all = networking.networks_in(self.namespace);
         all.retain(|network| {
             network.namespace != self.namespace || network.name != DEFAULT_NETWORK

@@ -97,6 +97,7 @@ impl Subject {
                     interval_ms: 0,
                     timeout_ms: gossip_core::health::TIME_MS_MAX,
                     start_period_ms: 0,
+                    start_interval_ms: 0,
                     retries: 1,
                 };
                 if let Answer::Badly { output } =

@@ -6,6 +6,8 @@ use futures::future::join_all;
 use gossip_core::id::NodeId;
 use gossip_core::mirror::{Mirror, Replication};
 use starling_api::types::Complaint;
+use starling_api::volumes::VolumesQuery;
+use starling_api::volumes::replication::SIZE_MIN;
 use starling_api::volumes::replication::{PromoteQuery, ReplicationRequest};
 use starling_api::volumes::{
     CopyRole, CopyView, MirrorState, RemoveVolumeQuery, VolumeReport, VolumeView,
@@ -238,6 +240,33 @@ impl VolumeManager {
         text: &str,
         request: ReplicationRequest,
     ) -> Result<VolumeReport, ServiceError> {
+        self.set_replication(principal, text, request, false).await
+    }
+
+    /// Converts a plain volume to a replicated one that takes the space it needs, as a project volume does.
+    pub(crate) async fn convert_to_elastic(
+        &self,
+        principal: &Principal,
+        text: &str,
+        copies: u8,
+    ) -> Result<VolumeReport, ServiceError> {
+        let (namespace, name) = self.changeable(principal, text).await?;
+        let all = self.list_volumes(principal, VolumesQuery { sizes: true }).await?.items;
+        let own = all.iter().filter(|own| own.namespace == namespace && own.name == name);
+        let used = own.flat_map(|own| &own.copies).filter_map(|copy| copy.bytes).max().unwrap_or(0);
+        let size = Some(SIZE_MIN + used + used / 8);
+        let request = ReplicationRequest { copies: Some(copies), size, ..Default::default() };
+        self.set_replication(principal, text, request, true).await
+    }
+
+    /// `is_elastic` applies to a volume that is converted.
+    async fn set_replication(
+        &self,
+        principal: &Principal,
+        text: &str,
+        request: ReplicationRequest,
+        is_elastic: bool,
+    ) -> Result<VolumeReport, ServiceError> {
         let name = self.changeable(principal, text).await?;
         let (volume, mirror) = (self.volume(&name).await?, self.mirror(&name).await?);
         let old = mirror.as_ref().map(|mirror| mirror.replication);
@@ -261,7 +290,7 @@ impl VolumeManager {
                 };
                 self.replicate(
                     &name,
-                    wanted,
+                    Replication { is_elastic, ..wanted },
                     copy.as_ref().map_or(Primary::Preferably(self.agent.facts.node), |copy| {
                         Primary::On(copy.node_id)
                     }),
@@ -281,7 +310,8 @@ impl VolumeManager {
             }
             _ => {
                 let is_ignored = request.size.is_some() && old.is_some_and(|old| old.is_elastic);
-                let notice = "a project volume has no fixed size; it can use what its copies' disks have free";
+                let notice =
+                    "this volume has no fixed size; it can use what its copies' disks have free";
                 let notices = Vec::from_iter(is_ignored.then(|| notice.to_owned()));
                 return Ok(VolumeReport { volumes: vec![volume.reference()], notices });
             }

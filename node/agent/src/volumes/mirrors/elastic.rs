@@ -51,8 +51,11 @@ pub(crate) async fn run(manager: VolumeManager) -> Result<(), Gone> {
                 let (old, new) = (mirror.replication, on_disk(mirror.replication, disk.total));
                 let is_small = space.used >= old.size / 100 * GROW_FROM_PERCENT
                     && new.size > old.size + old.size / 8;
-                ((is_small || !old.is_elastic) && applies_to(core, &mirror.name))
-                    .then_some((id, new.size))
+                let is_due = match old.is_elastic {
+                    true => is_small && is_supported(core),
+                    false => applies_to(core, &mirror.name),
+                };
+                is_due.then_some((id, new.size))
             });
             Vec::from_iter(due)
         };

@@ -144,7 +144,13 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
             || key.starts_with("x-")
     };
     if let Some(key) = top.keys().find(|it| !known(it)) {
-        return Err((key.clone(), "this top-level key is unknown or not supported".to_owned()));
+        let why = match key.as_str() {
+            "models" => {
+                format!("models are not supported; {}", super::protection::unsupported::MODELS)
+            }
+            _ => "this top-level key is unknown or not supported".to_owned(),
+        };
+        return Err((key.clone(), why));
     }
     top.retain(|_, it| !it.is_null());
     for service in
@@ -202,6 +208,8 @@ fn convert(model: &mut Value, absolute: &dyn Fn(&str) -> String) -> Result<(), (
         if it.is_string() { Ok(json!({ "path": it })) } else { mapping(it) }
     })?;
     service("env_file.*.path", &path)?;
+    service("label_file", &short::list)?;
+    service("label_file.*", &path)?;
     service("ports", &short::ports)?;
     let list =
         |it: &Value| it.is_array().then(|| it.clone()).ok_or_else(|| "expected a list".to_owned());

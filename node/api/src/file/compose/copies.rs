@@ -9,6 +9,7 @@ use super::canonical::{IN_HOME, text};
 use super::{Project, Site, entries, invalid, items};
 use crate::file::storage;
 use crate::types::Complaint;
+use crate::volumes::replication::ReplicationRequest;
 
 /// Reads an `x-starling` whose only key is `copies`.
 fn copies_in(table: &Value) -> Result<Option<u8>, String> {
@@ -60,7 +61,19 @@ impl Project {
         };
         let volumes =
             entries(&self.document.value["volumes"]).filter(|(_, volume)| has_own_storage(volume));
-        let mut all = BTreeSet::from_iter(volumes.map(|(key, _)| key.clone()));
+        volumes.map(|(key, _)| key.clone()).chain(self.opted_out_by_mounts()).collect()
+    }
+
+    /// What an external volume becomes together with the project.
+    pub(super) fn external_copies(&self, site: &Site<'_>, key: &str) -> Option<ReplicationRequest> {
+        let follows = site.copies > 1
+            && !site.facilities.nodes.is_empty()
+            && !self.opted_out_by_mounts().contains(key);
+        follows.then(|| ReplicationRequest { copies: Some(site.copies), ..Default::default() })
+    }
+
+    fn opted_out_by_mounts(&self) -> BTreeSet<String> {
+        let mut all = BTreeSet::new();
         for (_, service) in self.services() {
             let is_global =
                 service["deploy"]["mode"] == "global" || service["x-starling"]["global"] == true;

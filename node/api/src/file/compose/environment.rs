@@ -13,6 +13,40 @@ use crate::text::unix_line_ends;
 use crate::types::Complaint;
 
 impl Loader<'_> {
+    /// Reads a service's variables and labels from their files. An error comes with its key.
+    pub(super) fn read_files(
+        &mut self,
+        service: &mut Value,
+        variables: &Variables,
+    ) -> Result<(), (&'static str, String)> {
+        self.read_env_files(service, variables).map_err(|why| ("env_file", why))?;
+        self.read_label_files(service, variables).map_err(|why| ("label_file", why))
+    }
+
+    /// A later file wins over an earlier one, and `labels` wins over all.
+    fn read_label_files(
+        &mut self,
+        service: &mut Value,
+        variables: &Variables,
+    ) -> Result<(), String> {
+        let files = service.as_object_mut().and_then(|fields| fields.remove("label_file"));
+        let mut all = Variables::new();
+        for path in files.iter().flat_map(items).filter_map(Value::as_str) {
+            let bytes = self.env_file(Path::new(path), true)?;
+            let read = dotenv(&bytes, &|name| variables.get(name).cloned());
+            for (name, value) in read.map_err(|why| format!("{path}:{why}"))? {
+                self.count_variable(&name, &value)?;
+                all.insert(name, value);
+            }
+        }
+        for (name, value) in all {
+            if service["labels"].get(&name).is_none() {
+                service["labels"][name] = value.into();
+            }
+        }
+        Ok(())
+    }
+
     /// A file that many services share counts once. An optional one that is missing is empty.
     fn env_file(&mut self, path: &Path, is_required: bool) -> Result<Vec<u8>, String> {
         if self.env_files.insert(path.to_owned()) {
@@ -42,11 +76,7 @@ impl Loader<'_> {
         Ok(all)
     }
 
-    pub(super) fn read_env_files(
-        &mut self,
-        service: &mut Value,
-        variables: &Variables,
-    ) -> Result<(), String> {
+    fn read_env_files(&mut self, service: &mut Value, variables: &Variables) -> Result<(), String> {
         let Some(files) = service.as_object_mut().and_then(|fields| fields.remove("env_file"))
         else {
             return Ok(());

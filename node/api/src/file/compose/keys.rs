@@ -12,12 +12,11 @@ use crate::types::Complaint;
 const KNOWN: &str = "annotations attach blkio_config build cgroup cgroup_parent cpu_count \
     cpu_percent cpu_period \
     cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec deploy develop \
-    device_cgroup_rules domainname \
+    domainname \
     driver driver_opts enable_ipv4 enable_ipv6 external_links healthcheck ipam ipc isolation \
-    label_file logging \
-    mac_address mem_swappiness memswap_limit models networks oom_kill_disable provider \
-    pull_policy pull_refresh_after runtime stdin_open storage_opt template_driver tty \
-    use_api_socket";
+    logging \
+    mac_address mem_swappiness memswap_limit networks oom_kill_disable \
+    pull_policy pull_refresh_after runtime stdin_open storage_opt tty";
 
 /// The keys of a service or resource that are still to be translated, and the fields made so far.
 pub(super) struct Keys<'a> {

@@ -125,15 +125,18 @@ impl Mounts {
                 "propagation create_host_path selinux",
             );
             super::protection::check_mount(keys, mount)?;
-            if mount["volume"].get("subpath").is_some() {
-                return Err(keys.fail("volumes", "volume subpaths are not supported"));
-            }
+            keys.warn_of_others("volumes.volume", &mount["volume"], "nocopy");
+            keys.warn_of_others("volumes.tmpfs", &mount["tmpfs"], "size mode");
             let mut spec = plain(keys, mount).map_err(|why| keys.fail("volumes", &why))?;
             if opts_out(mount).map_err(|why| keys.fail("volumes", &why))? && site.copies > 1 {
                 all.unreplicated.insert(spec.target().to_owned());
             }
             if let MountSpec::Bind { source, read_only, .. } = &mut spec {
-                *read_only |= site.copies > 1 && TIME_ZONE_FILES.contains(&source.as_str());
+                // Only a privileged container could install kernel modules.
+                let has_modules =
+                    source == "/lib/modules" && !keys.fields.contains_key("privileged");
+                *read_only |=
+                    site.copies > 1 && (has_modules || TIME_ZONE_FILES.contains(&source.as_str()));
             }
             match &spec {
                 MountSpec::Bind { source, target, .. } if ApiAccess::is_socket(source) => {
@@ -346,10 +349,13 @@ impl Mounts {
     pub(super) fn settle(&mut self, site: &Site<'_>, spread: Spread, tie: Tie) -> bool {
         let is_own = |source: &str| spread == Spread::No || !TIME_ZONE_FILES.contains(&source);
         let uses_machine = tie == Tie::Machine || (tie == Tie::Home && site.copies == 1);
-        let has_host_path = self
-            .mounts
-            .iter()
-            .any(|mount| matches!(mount, MountSpec::Bind { source, .. } if is_own(source) && !mount.is_on_every_node()));
+        // A service that cannot move must not hold the others back.
+        let has_own_volume = self.mounts.iter().any(|mount| matches!(mount, MountSpec::Volume { name, target, .. } if !name.is_empty() || self.unreplicated.contains(target)));
+        let paths = self.mounts.iter().filter(|mount| matches!(mount, MountSpec::Bind { source, .. } if is_own(source) && !mount.is_on_every_node()));
+        let (system, others): (Vec<_>, Vec<_>) =
+            paths.partition(|mount| site.has_elsewhere(mount) && !has_own_volume);
+        let has_host_path = !others.is_empty();
+        let tie = if system.is_empty() { tie } else { tie.max(Tie::Home) };
         let needs_original = |own: &Original| {
             let path = &self.local[own.at].source;
             own.is_needed
@@ -369,8 +375,6 @@ impl Mounts {
                     || self.originals.iter().any(needs_original)
             }
         };
-        // A service that cannot move must not hold the others back.
-        let has_own_volume = self.mounts.iter().any(|mount| matches!(mount, MountSpec::Volume { name, target, .. } if !name.is_empty() || self.unreplicated.contains(target)));
         let needs_home = (tie == Tie::Home && spread <= Spread::Replicas)
             || (!self.tmpfs_volumes.is_empty() && spread != Spread::Global);
         self.follows = site.copies > 1
@@ -518,11 +522,17 @@ fn plain(keys: &Keys<'_>, mount: &Value) -> Result<MountSpec, String> {
                 options,
             })
         }
+        Some("tmpfs") if read_only => {
+            Err("a tmpfs cannot be read-only; remove `read_only`".to_owned())
+        }
         Some("tmpfs") => {
             let bytes =
                 mount["tmpfs"]["size"].as_str().and_then(|it| it.parse().ok()).filter(|it| *it > 0);
             let mode = mount["tmpfs"]["mode"].as_u64().and_then(|it| u32::try_from(it).ok());
             Ok(MountSpec::Tmpfs { target, bytes, mode, options })
+        }
+        Some("image") => {
+            Err("image mounts are not supported; use `COPY --from` in a Dockerfile".to_owned())
         }
         _ => Err("the supported types are bind, volume and tmpfs".to_owned()),
     }

@@ -1,18 +1,20 @@
-//! Translates a service's networks, names and ports, and a network's subnets.
+//! Translates a service's networks, names and ports, and a network's subnets or LAN.
 
-use gossip_core::container::Networking;
+use gossip_core::container::{Lan, Networking};
 use gossip_core::overlay::Ipv4Net;
 use serde_json::{Value, json};
 
 use super::canonical::text;
 use super::keys::Keys;
 use super::placement::Tie;
-use super::{entries, items};
+use super::protection::unsupported;
+use super::{Site, entries, items};
+use crate::network::MacvlanOptions;
 use crate::types::Complaint;
 
 pub(super) fn translate(
     keys: &mut Keys<'_>,
-    service: &str,
+    (site, service): (&Site<'_>, &str),
     replicas: u64,
 ) -> Result<Tie, Complaint> {
     let project = keys.project;
@@ -20,7 +22,7 @@ pub(super) fn translate(
     if mode.is_some() && entries(&keys.left["networks"]).next().is_some() {
         return Err(keys.fail("networks", "a service has either networks or a network_mode"));
     }
-    let (container_name, ports) = (keys.text("container_name"), keys.take("ports"));
+    let (container_name, mut ports) = (keys.text("container_name"), keys.take("ports"));
     keys.take("expose");
     keys.take("links");
     if let Some(mode) = mode {
@@ -42,17 +44,41 @@ pub(super) fn translate(
         .chain([service.to_owned()])
         .filter(|name| name.split('.').all(|label| label.len() <= 63))
         .for_each(|it| keys.push("container_name", "network_alias", it));
-    let mut tie = Tie::None;
-    for (name, settings) in entries(&keys.take("networks")) {
+    unsupported::check_endpoints(keys)?;
+    let is_single = replicas == 1 && keys.fields.get("global").is_none();
+    let (mut tie, networks) = (Tie::None, keys.take("networks"));
+    for (name, settings) in entries(&networks) {
         keys.push("networks", "network", project.resource_name("networks", name));
-        if settings["ipv4_address"].is_string() {
+        if is_macvlan(keys, name) && !is_single && replicas != 0 {
+            let why =
+                "a service on a macvlan network has one replica; define a service for each address";
+            return Err(keys.fail(&format!("networks.{name}"), why));
+        }
+        if settings["ipv4_address"].is_string() || is_macvlan(keys, name) {
             tie = Tie::Home;
         }
-        keys.warn_of_others(&format!("networks.{name}"), settings, "aliases ipv4_address");
+        let more = if may_be_macvlan(keys, name) { " mac_address" } else { "" };
+        keys.warn_of_others(
+            &format!("networks.{name}"),
+            settings,
+            &format!("aliases ipv4_address{more}"),
+        );
     }
-    let is_single = replicas == 1 && keys.fields.get("global").is_none();
+    if entries(&networks).any(|(name, _)| may_be_macvlan(keys, name)) {
+        keys.take("mac_address");
+    }
+    let is_only_on_lans =
+        entries(&networks).map(|(name, _)| is_macvlan(keys, name)).min() == Some(true);
+    if is_only_on_lans && items(&ports.take()).count() > 0 {
+        keys.warn(
+            "ports",
+            "ports have no effect on a macvlan network; clients use its LAN address",
+        );
+    }
     keys.set("", "publish_not_ready", json!(is_single));
 
+    let is_floating =
+        |text: &str| text.parse().is_ok_and(|own| site.facilities.floating.contains(&own));
     for port in items(&ports) {
         keys.warn_of_others(
             "ports",
@@ -70,6 +96,7 @@ pub(super) fn translate(
             (address, published) => {
                 tie = tie.max(match address.filter(|address| !address.starts_with("127.")) {
                     Some("::1") => Tie::Home,
+                    Some(own) if is_floating(own) => Tie::Home,
                     Some(_) => Tie::Machine,
                     None if is_single => Tie::Home,
                     None => Tie::None,
@@ -85,7 +112,29 @@ pub(super) fn translate(
     Ok(tie)
 }
 
-/// Adds what holds on single networks. `given` is the service's `networks`.
+fn is_macvlan(keys: &Keys<'_>, network: &str) -> bool {
+    keys.project.document.value["networks"][network]["driver"] == "macvlan"
+}
+
+fn may_be_macvlan(keys: &Keys<'_>, network: &str) -> bool {
+    is_macvlan(keys, network)
+        || keys.project.document.value["networks"][network]["external"] == true
+}
+
+/// The service's `networks`. Its own `mac_address` goes to the first that can have one.
+pub(super) fn endpoints(keys: &Keys<'_>) -> Value {
+    let mut all = keys.left["networks"].clone();
+    let names = || entries(&keys.left["networks"]).map(|(name, _)| name);
+    let first = names().find(|name| is_macvlan(keys, name));
+    if let Some(name) = first.or_else(|| names().find(|name| may_be_macvlan(keys, name)))
+        && all[name]["mac_address"].is_null()
+    {
+        all[name]["mac_address"] = keys.left["mac_address"].clone();
+    }
+    all
+}
+
+/// Adds what holds on single networks. `given` are its `endpoints`.
 pub(super) fn add_endpoints(
     keys: &Keys<'_>,
     given: &Value,
@@ -96,6 +145,13 @@ pub(super) fn add_endpoints(
         items(&settings["aliases"])
             .filter_map(|alias| text(alias).ok())
             .for_each(|alias| own.add_alias(&alias, &network));
+        if let Some(mac) = settings["mac_address"]
+            .as_str()
+            .filter(|mac| !mac.is_empty() && may_be_macvlan(keys, key))
+        {
+            let mac = mac.parse().map_err(|why: String| keys.fail("mac_address", &why))?;
+            own.macs.insert(network.clone(), mac);
+        }
         if let Some(address) =
             settings["ipv4_address"].as_str().filter(|address| !address.is_empty())
         {
@@ -109,6 +165,31 @@ pub(super) fn add_endpoints(
         }
     }
     Ok(())
+}
+
+/// The settings of a network with the driver `macvlan`.
+pub(super) fn lan(keys: &mut Keys<'_>) -> Result<Option<Lan>, Complaint> {
+    if keys.take_if("driver", |driver| driver == "macvlan").is_null() {
+        return Ok(None);
+    }
+    let texts =
+        |table| entries(table).filter_map(|(name, value)| Some((name.clone(), text(value).ok()?)));
+    let (options, configs) = (keys.take("driver_opts"), keys.take("ipam.config"));
+    let mut given =
+        MacvlanOptions { options: texts(&options).collect(), ..MacvlanOptions::default() };
+    for config in items(&configs) {
+        keys.warn_of_others("ipam.config", config, "subnet gateway ip_range aux_addresses");
+        let [subnet, gateway, range] =
+            ["subnet", "gateway", "ip_range"].map(|key| config[key].as_str().map(str::to_owned));
+        if subnet.as_ref().is_some_and(|subnet| subnet.contains(':')) {
+            keys.warn("ipam.config", "an IPv6 subnet has no effect");
+            continue;
+        }
+        given.subnets.extend(subnet);
+        (given.gateway, given.range) = (gateway, range);
+        given.reserved.extend(texts(&config["aux_addresses"]).map(|(_, address)| address));
+    }
+    given.lan().map(Some).map_err(|why| keys.fail("driver", &why))
 }
 
 pub(super) fn subnets(keys: &mut Keys<'_>) -> Result<Vec<Ipv4Net>, Complaint> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use gossip_core::constraint::Constraint;
-use gossip_core::container::MountSpec;
+use gossip_core::container::{DeviceSpec, MountSpec};
 use gossip_core::id::NodeId;
 use gossip_core::spec::{CONTAINER_LABEL, JobSpec};
 use serde_json::{Map, Value};
@@ -65,11 +65,18 @@ pub(super) enum Tie {
 impl Tie {
     pub(super) fn of(fields: &Map<String, Value>) -> Self {
         match () {
-            () if fields.contains_key("device") => Self::Machine,
+            () if fields.get("device").into_iter().flat_map(items).any(is_physical) => {
+                Self::Machine
+            }
             () if uses_machine(fields) => Self::Home,
             () => Self::None,
         }
     }
+}
+
+fn is_physical(device: &Value) -> bool {
+    let source = device.as_str().unwrap_or_default().split(':').next().unwrap_or_default();
+    !DeviceSpec { source: source.to_owned(), target: None, read_only: false }.is_generic()
 }
 
 /// Whether the job request names a device, a namespace or the address of its machine.

@@ -2,12 +2,14 @@
 //!
 //! Invariant: such a key is applied or refused. A warning would leave the service unprotected.
 
+pub(super) mod unsupported;
+
 use serde_json::{Value, json};
 
 use super::canonical::text;
 use super::keys::Keys;
 use super::{entries, items};
-use crate::network::restricting_option;
+use crate::network::{OTHER_DRIVER, restricting_option};
 use crate::types::Complaint;
 
 /// Docker's default for `cpu_period`, in microseconds.
@@ -69,6 +71,10 @@ pub(super) fn check_service(keys: &Keys<'_>) -> Result<(), Complaint> {
 
 /// Refuses a bind mount that must leave out or protect the mounts below its source.
 pub(super) fn check_mount(keys: &Keys<'_>, mount: &Value) -> Result<(), Complaint> {
+    if mount["volume"].get("subpath").is_some() {
+        let why = "volume subpaths are not supported; mount the whole volume, or use one volume for each path";
+        return Err(keys.fail("volumes", why));
+    }
     if ["disabled", "readonly"].iter().any(|mode| mount["bind"]["recursive"] == *mode) {
         let why = "`bind.recursive` cannot be enforced; remove it, and mount only the paths that the service needs";
         return Err(keys.fail("volumes", why));
@@ -79,6 +85,23 @@ pub(super) fn check_mount(keys: &Keys<'_>, mount: &Value) -> Result<(), Complain
 pub(super) fn check_network(keys: &Keys<'_>) -> Result<(), Complaint> {
     if ["null", "none"].iter().any(|driver| keys.left["driver"] == *driver) {
         return Err(keys.fail("driver", "this driver is not supported; use `network_mode: none`"));
+    }
+    if keys.left["driver"].as_str().is_some_and(|driver| !["", "macvlan"].contains(&driver)) {
+        return Err(unsupported::refusal(keys, "driver", OTHER_DRIVER));
+    }
+    if keys.left["enable_ipv4"] == false {
+        return Err(unsupported::refusal(
+            keys,
+            "enable_ipv4",
+            "every network has IPv4, so remove it",
+        ));
+    }
+    if keys.left["ipam"]["driver"].as_str().is_some_and(|driver| driver != "default") {
+        return Err(unsupported::refusal(
+            keys,
+            "ipam.driver",
+            "give a subnet, and fixed addresses",
+        ));
     }
     let is_internal = keys.left["internal"] == true;
     for (name, value) in entries(&keys.left["driver_opts"]) {

@@ -1,5 +1,7 @@
 //! Translates one Compose service into a job, through the fields of `JobRequest`.
 
+mod devices;
+
 use std::collections::BTreeMap;
 
 use gossip_core::container::{ContainerSpec, Pull};
@@ -62,7 +64,7 @@ pub(super) fn job(
     site: &Site<'_>,
 ) -> Result<StackJob, Complaint> {
     let (deployed, endpoints) =
-        (ProjectJob::current(site.deployed, service), keys.left["networks"].clone());
+        (ProjectJob::current(site.deployed, service), networks::endpoints(keys));
     // A job that is deployed already must not change, or it would run again.
     let forbids_retries = keys.left["deploy"]["restart_policy"]["condition"] == "none"
         && deployed.is_none_or(|old| old.spec.runs_once());
@@ -105,12 +107,14 @@ pub(super) fn job(
             "pull",
             if build.is_some() || policy == "build" { Value::Null } else { policy },
         );
-        tie = networks::translate(keys, service, replicas)?;
+        tie = networks::translate(keys, (site, service), replicas)?;
     }
     process(keys, service);
+    devices::translate(keys)?;
     let (entrypoint, health) = (keys.take("entrypoint"), health(keys)?);
     protection::limits(keys)?;
     protection::check_service(keys)?;
+    protection::unsupported::check_service(keys)?;
     let hooks = hooks::translate(keys)?;
     objects::translate(keys, site, deployed);
     let shares = keys.take_if("cpu_shares", Value::is_u64).as_u64();
@@ -223,6 +227,10 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
     let mode = keys.take_if("deploy.mode", |it| {
         ["global", "replicated", "replicated-job"].iter().any(|known| it == known)
     });
+    if mode == "global" && keys.left["deploy"]["restart_policy"]["condition"] == "none" {
+        let why = "a global service is always restarted; use `mode: replicated-job`, or keep the command running";
+        return Err(keys.fail("deploy.restart_policy.condition", why));
+    }
     let attempts = keys.take("deploy.restart_policy.max_attempts").as_u64().unwrap_or(0);
     let given = keys.text("restart").map(|it| if it == "false" { "no".to_owned() } else { it });
     let restart = match (keys.text("deploy.restart_policy.condition").as_deref(), given) {
@@ -283,6 +291,12 @@ fn lifecycle(keys: &mut Keys<'_>, is_scheduled: bool) -> Result<u64, Complaint> 
     let action = keys.take_if("deploy.update_config.failure_action", |it| it != "continue");
     keys.set("deploy.update_config.failure_action", "update_failure_action", action);
     keys.take_if("deploy.endpoint_mode", |it| it == "vip");
+    if !keys.take_if("deploy.endpoint_mode", |mode| mode == "dnsrr").is_null() {
+        keys.warn(
+            "deploy.endpoint_mode",
+            "dnsrr has no effect; resolve tasks.SERVICE for the replicas' addresses",
+        );
+    }
     Ok(replicas)
 }
 
@@ -306,29 +320,6 @@ fn process(keys: &mut Keys<'_>, service: &str) {
     for (name, limit) in entries(&keys.take("ulimits")) {
         let (soft, hard) = (limit.get("soft").unwrap_or(limit), limit.get("hard").unwrap_or(limit));
         keys.push("ulimits", "ulimit", format!("{name}={soft}:{hard}"));
-    }
-    for device in items(&keys.take("devices")) {
-        let part = |key: &str| device[key].as_str();
-        let (source, access) =
-            (part("source").unwrap_or_default(), part("permissions").unwrap_or("rwm"));
-        keys.push(
-            "devices",
-            "device",
-            format!("{source}:{}:{access}", part("target").unwrap_or(source)),
-        );
-    }
-    let is_gpu = |it: &Value| items(it).all(|it| items(&it["capabilities"]).any(|it| it == "gpu"));
-    let (gpus, reserved) =
-        (keys.take("gpus"), keys.take_if("deploy.resources.reservations.devices", is_gpu));
-    for request in items(&gpus).chain(items(&reserved)) {
-        let ids: Vec<_> = items(&request["device_ids"]).filter_map(|it| text(it).ok()).collect();
-        let count =
-            text(&request["count"]).ok().filter(|it| it != "-1").unwrap_or("all".to_owned());
-        keys.set(
-            "gpus",
-            "gpus",
-            json!(if ids.is_empty() { count } else { format!("\"device={}\"", ids.join(",")) }),
-        );
     }
     if keys.left["logging"]["driver"] == "none" {
         keys.copy("logging.driver", "log_driver");
@@ -362,7 +353,8 @@ fn health(keys: &mut Keys<'_>) -> Result<Option<HealthSpec>, Complaint> {
     let check = HealthCheck::new(test)
         .interval(time("interval"))
         .timeout(time("timeout"))
-        .start_period(time("start_period"));
+        .start_period(time("start_period"))
+        .start_interval(time("start_interval"));
     let spec = check
         .failures(keys.take("healthcheck.retries").as_u64().filter(|count| *count > 0))
         .restarts(false)

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use gossip_core::container::{MountSpec, Use, is_guarded};
 use gossip_core::object_ref::FileAccess;
 
-use crate::file::project::{Home, Hostnames, ProjectJob};
+use crate::file::project::{Facilities, Home, Hostnames, ProjectJob};
 use crate::file::storage::Layout;
 use crate::job::Check;
 
@@ -31,6 +32,7 @@ pub struct Site<'a> {
     pub hostnames: &'a Hostnames,
     pub copies: u8,
     pub layout: &'a Layout,
+    pub facilities: &'a Facilities,
     pub check: Check,
 }
 
@@ -45,6 +47,7 @@ impl<'a> Site<'a> {
     pub fn new(namespace: &'a str, home: &'a Home, check: Check) -> Self {
         static NONE: BTreeSet<String> = BTreeSet::new();
         static UNNAMED: Hostnames = BTreeMap::new();
+        static BARE: Facilities = Facilities { nodes: BTreeMap::new(), floating: BTreeSet::new() };
         static PLAIN: Layout = Layout(BTreeMap::new());
         Self {
             namespace,
@@ -60,8 +63,17 @@ impl<'a> Site<'a> {
             hostnames: &UNNAMED,
             copies: 1,
             layout: &PLAIN,
+            facilities: &BARE,
             check,
         }
+    }
+
+    /// Whether the project fails over, and a node other than its home could stand in for this mount.
+    pub(super) fn has_elsewhere(&self, mount: &MountSpec) -> bool {
+        let MountSpec::Bind { source, read_only, .. } = mount else { return false };
+        let is_open = !is_guarded(source, if *read_only { Use::Read } else { Use::Write });
+        let mut others = self.facilities.nodes.iter().filter(|(node, _)| **node != self.home.node);
+        self.copies > 1 && mount.is_system_path() && others.any(|(_, trusts)| is_open || *trusts)
     }
 }
 

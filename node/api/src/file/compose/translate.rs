@@ -252,12 +252,18 @@ impl Project {
                             .map(ReplicationRequest::from_table)
                             .transpose()
                             .map_err(|bad| keys.fail("x-starling", &bad.why.join("; ")))?;
-                        if is_external && replication.is_some() {
+                        if is_external && replication.is_some_and(|own| own.copies != Some(1)) {
                             return Err(keys.fail(
                                 "x-starling",
                                 "change an external volume with `starling volume update`",
                             ));
                         }
+                        let replication = match is_external {
+                            true => {
+                                self.external_copies(site, key).filter(|_| replication.is_none())
+                            }
+                            false => replication,
+                        };
                         stack.volumes.push(NeededVolume {
                             replication,
                             name: format!("{}/{name}", site.namespace),
@@ -276,11 +282,19 @@ impl Project {
                         stack.networks.push(CreateNetwork {
                             name,
                             internal,
+                            lan: networks::lan(&mut keys)?,
                             subnets: networks::subnets(&mut keys)?,
                             labels: std::mem::take(&mut labels),
                         });
                     }
                     _ => {
+                        if let Some(key) = ["template_driver", "driver"]
+                            .into_iter()
+                            .find(|key| keys.text(key).is_some())
+                        {
+                            let next = "put the final value in `file` or `environment`";
+                            return Err(protection::unsupported::refusal(&keys, key, next));
+                        }
                         let variable = keys
                             .text("environment")
                             .map(|it| self.variables.get(&it).cloned().ok_or(it));

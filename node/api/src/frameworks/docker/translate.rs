@@ -20,6 +20,10 @@ use crate::frameworks::json::{entries, items};
 use crate::job::{JobRequest, Outside, mounts};
 use crate::types::Complaint;
 
+/// Docker's built-in drivers that send output elsewhere. It goes to Starling's own log instead.
+const OTHER_LOG_DRIVERS: [&str; 7] =
+    ["awslogs", "fluentd", "gcplogs", "gelf", "journald", "splunk", "syslog"];
+
 /// The code of an error that Docker's clients get as status 501.
 pub const NOT_IMPLEMENTED: &str = "not_implemented";
 
@@ -209,7 +213,10 @@ impl Translation {
         let access =
             access.map_err(|why| TranslateError::invalid(format!("{SOCKET_LABEL}: {why}")))?;
         let driver = text(&self.left["HostConfig"]["LogConfig"]["Type"]);
-        if !["", "local", "json-file", "none"].contains(&driver) {
+        if OTHER_LOG_DRIVERS.contains(&driver) {
+            self.warnings.push(format!("the log driver {driver} has no effect; use `docker logs`"));
+            self.take("/HostConfig/LogConfig");
+        } else if !["", "local", "json-file", "none"].contains(&driver) {
             return Err(TranslateError::invalid(format!(
                 "logger: no log driver named '{driver}' is registered"
             )));
@@ -281,12 +288,14 @@ impl Translation {
         }
         let mut number =
             |name: &str| self.take(&format!("/Healthcheck/{name}")).as_u64().filter(|it| *it > 0);
-        let [interval_ms, timeout_ms, start_period_ms] = ["Interval", "Timeout", "StartPeriod"]
-            .map(|it| number(it).map(|ns| ns.div_ceil(1_000_000)));
+        let [interval_ms, timeout_ms, start_period_ms, start_interval_ms] =
+            ["Interval", "Timeout", "StartPeriod", "StartInterval"]
+                .map(|it| number(it).map(|ns| ns.div_ceil(1_000_000)));
         let check = HealthCheck::new(test)
             .interval(interval_ms)
             .timeout(timeout_ms)
             .start_period(start_period_ms)
+            .start_interval(start_interval_ms)
             .failures(number("Retries"));
         Ok(check
             .restarts(self.fields.contains_key("replicas") || self.fields.contains_key("global"))
@@ -331,7 +340,11 @@ impl Translation {
             self.set("ipc", ipc);
         }
         for (name, value) in entries(&self.take("/HostConfig/LogConfig/Config")) {
-            self.push("log_opt", format!("{name}={}", text(value)));
+            if ["max-size", "max-file"].contains(&name.as_str()) {
+                self.push("log_opt", format!("{name}={}", text(value)));
+            } else {
+                self.warnings.push(format!("the log option {name} has no effect"));
+            }
         }
         for it in items(&self.take("/HostConfig/Ulimits")) {
             self.push("ulimit", format!("{}={}:{}", text(&it["Name"]), it["Soft"], it["Hard"]));
@@ -362,9 +375,10 @@ impl Translation {
             );
             self.is_local = true;
         }
-        if items(&self.left["HostConfig"]["DeviceRequests"])
-            .all(|it| items(&it["Capabilities"]).flat_map(items).any(|it| it == "gpu"))
-        {
+        if items(&self.left["HostConfig"]["DeviceRequests"]).all(|request| {
+            ["cdi", "nvidia"].contains(&text(&request["Driver"]))
+                || items(&request["Capabilities"]).flat_map(items).any(|it| it == "gpu")
+        }) {
             for it in items(&self.take("/HostConfig/DeviceRequests")) {
                 let (ids, count) = (
                     words(&it["DeviceIDs"]),
@@ -376,6 +390,9 @@ impl Translation {
                         .into(),
                 );
             }
+        }
+        if self.fields.contains_key("gpus") && self.left["HostConfig"]["Runtime"] == "nvidia" {
+            self.take("/HostConfig/Runtime");
         }
     }
 
@@ -437,13 +454,16 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
         "VolumeOptions.NoCopy",
         "TmpfsOptions.SizeBytes",
         "TmpfsOptions.Mode",
+        "TmpfsOptions.Options",
     ];
     if let Some(field) = set_fields(mount).into_iter().find(|it| {
         !known.contains(&it.as_str())
             && !it.starts_with("VolumeOptions.Labels.")
             && !it.starts_with("VolumeOptions.DriverConfig.")
     }) {
-        return Err(format!("the mount option {field} is not supported"));
+        return Err(format!(
+            "the mount option {field} is not supported; remove it, and mount a whole volume or directory"
+        ));
     }
     let (source, target, read_only) = (
         text(&mount["Source"]),
@@ -479,6 +499,12 @@ fn long_mount(mount: &Value) -> Result<MountSpec, String> {
             Ok(MountSpec::Bind { source: normalize_path(source), target, read_only, options })
         }
         "tmpfs" => {
+            for option in items(&mount["TmpfsOptions"]["Options"]) {
+                options.no_exec = match text(&option[0]) {
+                    flag @ ("exec" | "noexec") => flag == "noexec",
+                    other => return Err(format!("the tmpfs option {other} is not supported")),
+                };
+            }
             let number = |name: &str| mount["TmpfsOptions"][name].as_u64().filter(|it| *it > 0);
             Ok(MountSpec::Tmpfs {
                 target,

@@ -59,6 +59,7 @@ fn combine(
         start_period_ms: all.iter().filter_map(|check| check.start_period_ms).max(),
         retries: all.iter().filter_map(|check| check.retries).max(),
         spares: all.iter().any(|check| check.spares),
+        start_interval_ms: None,
     }))
 }
 

@@ -103,6 +103,7 @@ fn as_published(port: &AppPort) -> Option<PortSpec> {
             host: port.on_host().unwrap_or(0),
             container: port.container,
             udp: port.udp,
+            count: 1,
         }
     })
 }

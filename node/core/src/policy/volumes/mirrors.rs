@@ -5,13 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use gossip_core::fact::Claim;
+use gossip_core::fact::{Claim, Lack};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy, cushion_bytes, disk_bytes};
 use gossip_core::rendezvous;
 use gossip_core::resources::Resources;
 use gossip_core::slot::SlotId;
-use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss};
+use gossip_core::spec::{GroupSpec, JobKind, JobSpec, OnLoss, UnmetNeed};
 
 use super::copies::{self, Volume};
 use super::mirror_space;
@@ -217,6 +217,14 @@ impl<'a> Companions<'a> {
             ));
         }
         let card = self.cluster.state().node(node)?;
+        if let Some((spec, lack)) = self.lack(&card.unmet) {
+            return Some(format!(
+                "{} cannot start on {}: {}",
+                spec.reference(),
+                card.name,
+                lack.what
+            ));
+        }
         let fits = |group| eligibility::appears_eligible(view, node, group);
         let (_, spec, _) = self.users.iter().find(|(.., group)| !fits(group))?;
         Some(format!(
@@ -224,6 +232,11 @@ impl<'a> Companions<'a> {
             spec.reference(),
             card.name
         ))
+    }
+
+    /// The first job that would fail to start on a node with these unmet needs.
+    pub(crate) fn lack<'u>(&self, unmet: &'u [UnmetNeed]) -> Option<(&'a JobSpec, &'u Lack)> {
+        self.users.iter().find_map(|(_, spec, group)| Some((*spec, group.lack_among(unmet)?)))
     }
 
     /// Whether a node has free capacity for the replicas of the services that it does not run yet.

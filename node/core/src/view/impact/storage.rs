@@ -25,6 +25,7 @@ impl Loss<'_> {
                 task.fix("mount a replicated volume at each of their paths"),
             ));
         }
+        let mut plain = Vec::new();
         for volume in Volume::of_slot(cluster, task.spec, &task.slot) {
             let name = volume.reference();
             if let Some(mirror) = volume.mirror.and_then(|id| cluster.state().mirror(id)) {
@@ -34,6 +35,7 @@ impl Loss<'_> {
                 let may_get = |node: &NodeId| {
                     mirrors::accepts_copy(cluster, node, mirror)
                         && companions.obstacle(self.view, node).is_none()
+                        && companions.lack(self.unmet(node)).is_none()
                 };
                 let shares_it = |other: &Task<'_>| {
                     other.spec.namespace == mirror.namespace
@@ -50,6 +52,7 @@ impl Loss<'_> {
                 nodes.sort_by_cached_key(|node| {
                     (
                         companions.obstacle(self.view, node).is_some(),
+                        companions.lack(self.unmet(node)).is_some(),
                         !companions.fit(self.view, node),
                         !in_sync.contains(node),
                     )
@@ -80,14 +83,19 @@ impl Loss<'_> {
                 && !volume.is_cache()
                 && (volume.copies.is_empty() || volume.for_slot(task.spec, &task.slot).is_some())
             {
-                let fix = format!("run `starling volume update {name} --copies 2 --size SIZE`");
-                return Err(Obstacle::new(
-                    format!("volume {name} is only on {}", self.name),
-                    task.fix(&fix),
-                ));
+                plain.push(name);
             }
         }
-        Ok(nodes)
+        if plain.is_empty() {
+            return Ok(nodes);
+        }
+        let reason = match &plain[..] {
+            [name] => format!("volume {name} is only on {}", self.name),
+            all => format!("volumes {} are only on {}", all.join(", "), self.name),
+        };
+        let update = |name| format!("`starling volume update {name} --copies 2 --size SIZE`");
+        let commands = Vec::from_iter(plain.iter().map(update)).join(" and ");
+        Err(Obstacle::new(reason, task.fix(&format!("run {commands}"))))
     }
 
     fn voters_left(&self) -> usize {

@@ -90,9 +90,21 @@ async fn apply(call: &Call, it: &Locked, record: &Record) -> Result<(), Refusal>
                     .any(|it| it.internal && it.namespace == name.namespace && it.name == name.name)
             })
         };
+        let lans = |networking: &gossip_core::container::Networking| {
+            let mut names = networking.networks_in(&it.namespace);
+            names.retain(|name| {
+                networks.iter().any(|own| {
+                    own.lan.is_some()
+                        && (&own.namespace, &own.name) == (&name.namespace, &name.name)
+                })
+            });
+            names
+        };
         // Interfaces are created only at a start.
         let lacks_interface = own.is_none_or(|own| {
-            is_internal(&own.networking) && wanted.as_ref().is_some_and(|it| !is_internal(it))
+            lans(&own.networking) != wanted.as_ref().map(lans).unwrap_or_default()
+                || (is_internal(&own.networking)
+                    && wanted.as_ref().is_some_and(|it| !is_internal(it)))
         });
         if lacks_interface || record.config["HostConfig"]["NetworkMode"] == "host" {
             return Err(Refusal::unsupported(

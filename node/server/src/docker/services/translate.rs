@@ -1,11 +1,13 @@
 //! Translates between a Swarm service's spec and a job.
 
 use gossip_core::container::ImageSpec;
+use gossip_core::container::PortSpec;
 use gossip_core::spec::{JobKind, JobSpec, Streams};
 use serde_json::{Value, json};
 use starling_agent::host::launch::request::check_flags;
 use starling_api::frameworks::docker::translate::{Translation, capitalize, is_unset, set_fields};
 use starling_api::frameworks::docker::{SPEC_LABEL, user_labels};
+use starling_api::frameworks::docker::{TEMPLATE_HINT, has_template};
 use starling_api::frameworks::rebase::{REPLACED_WHOLE, rebase, unpin_images, unpin_values};
 
 use crate::docker::{Call, Refusal, entries, items, networks, text, words};
@@ -61,11 +63,11 @@ pub(super) fn spec_of(call: &Call, job: &JobSpec) -> Value {
     );
     let task = group.and_then(|it| it.tasks.first());
     let ingress = group.and_then(|it| it.networking()).into_iter().flat_map(|it| &it.ingress);
-    let ports = ingress.map(|it| {
+    let ports = ingress.flat_map(|range| PortSpec::from(range).singles()).map(|it| {
         json!({
             "Protocol": if it.udp { "udp" } else { "tcp" },
-            "TargetPort": it.target,
-            "PublishedPort": it.published,
+            "TargetPort": it.container,
+            "PublishedPort": it.host,
             "PublishMode": "ingress",
         })
     });
@@ -189,6 +191,11 @@ pub(super) async fn job(
         |name: &str| take(&mut left, &format!("/TaskTemplate/ContainerSpec/{name}"));
     CONTAINER.into_iter().for_each(|(from, to)| config[to] = of_container(from));
     HOST.into_iter().for_each(|(from, to)| config["HostConfig"][to] = of_container(from));
+    if let Some(field) =
+        ["Hostname", "Env", "Mounts"].into_iter().find(|field| has_template(&config[field]))
+    {
+        return Err(Refusal::unsupported(format!("templates in {field}"), TEMPLATE_HINT));
+    }
     config["HostConfig"]["Mounts"] = config["Mounts"].take();
     let hosts = words(&of_container("Hosts")).into_iter().filter_map(|line| {
         line.split_once(' ').map(|(ip, names)| {
@@ -325,6 +332,12 @@ fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
             mode["Replicated"]["Replicas"].as_u64().unwrap_or(1).into(),
         );
     }
+    if left["TaskTemplate"]["RestartPolicy"]["Condition"] == "none" {
+        return Err(Refusal::unsupported(
+            "the restart condition none for a service",
+            "use the mode replicated-job",
+        ));
+    }
     let defaults = [
         ("/TaskTemplate/RestartPolicy/Condition", "any"),
         ("/TaskTemplate/Runtime", "container"),
@@ -336,10 +349,15 @@ fn scheduling(it: &mut Translation, left: &mut Value) -> Result<(), Refusal> {
     // Every node runs Linux, and the image decides the architectures.
     take(left, "/TaskTemplate/Placement/Platforms");
     // All nodes are managers.
-    let constraints = words(&take(left, "/TaskTemplate/Placement/Constraints"))
-        .into_iter()
-        .filter(|it| it.replace(' ', "") != "node.role==manager");
-    it.set("constraint", constraints.collect());
+    for constraint in words(&take(left, "/TaskTemplate/Placement/Constraints")) {
+        match constraint.replace(' ', "").strip_prefix("node.role") {
+            None => it.push("constraint", constraint),
+            Some("==manager") => {}
+            Some(_) => it
+                .warnings
+                .push("node.role has no effect: every node is manager and worker".to_owned()),
+        }
+    }
     for preference in items(&take(left, "/TaskTemplate/Placement/Preferences")) {
         let label = text(&preference["Spread"]["SpreadDescriptor"]);
         if label.starts_with("node.") {

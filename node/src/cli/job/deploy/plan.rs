@@ -38,9 +38,15 @@ pub(crate) async fn warn_of_conversions(
     let existing: Listing<VolumeView> = client.get("/v1/volumes").await?.parse()?;
     for volume in existing.items {
         let name = format!("{}/{}", volume.namespace, volume.name);
-        let wanted = needed.iter().find(|own| own.name == name).and_then(|own| own.replication);
         let old = volume.replication.as_ref().map(|replication| replication.settings);
-        if let Some(effect) = wanted.and_then(|wanted| wanted.effect_on(old)) {
+        let effect = |own: &NeededVolume| match (own.replication?, own.external) {
+            (wanted, false) => wanted.effect_on(old),
+            (_, true) => old.is_none().then(|| {
+                "is converted to a replicated one, unless jobs outside the project use it"
+                    .to_owned()
+            }),
+        };
+        if let Some(effect) = needed.iter().find(|own| own.name == name).and_then(effect) {
             out.warn(&format!("warning: volume {} {effect}", volume.reference()));
         }
     }

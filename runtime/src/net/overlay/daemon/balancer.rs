@@ -74,7 +74,7 @@ impl Balancer {
         let ports = serving.flat_map(|service| &service.ingress);
         let served: BTreeSet<_> = ports
             .filter(|port| port.protocol == Protocol::Udp)
-            .map(|port| port.host_port)
+            .flat_map(|port| port.host_ports())
             .collect();
         if !served.is_subset(&self.served) {
             flows::forget_ports(&mut self.wire, &(&served - &self.served))?;

@@ -163,7 +163,8 @@ impl Holder {
                 true => 4,
                 false => 2 * u32::from(self.isolated == 0) + u32::from(own < conflict.rival),
             };
-            let patience = if wish.is_preferred { strength * PATIENCE_STEP } else { 0 };
+            let defends = wish.is_preferred && !wish.successors.contains(&conflict.rival.0);
+            let patience = if defends { strength * PATIENCE_STEP } else { 0 };
             conflict.quiet == 0 && conflict.ticks >= patience
         })
     }
@@ -216,8 +217,12 @@ mod tests {
 
     impl Lan {
         fn new(size: usize, holder: usize) -> Self {
-            let wish =
-                Floating { address: Ipv4Addr::LOCALHOST, is_preferred: true, leaving: vec![] };
+            let wish = Floating {
+                address: Ipv4Addr::LOCALHOST,
+                is_preferred: true,
+                leaving: vec![],
+                successors: vec![],
+            };
             let node = |at| (Election::new(mac(at), true, at == holder), wish.clone());
             Self {
                 nodes: (0..size).map(node).collect(),
@@ -330,7 +335,12 @@ mod tests {
 
     #[test]
     fn a_last_resort_defers_to_a_holder_that_cannot_hear_it() {
-        let wish = Floating { address: Ipv4Addr::LOCALHOST, is_preferred: false, leaving: vec![] };
+        let wish = Floating {
+            address: Ipv4Addr::LOCALHOST,
+            is_preferred: false,
+            leaving: vec![],
+            successors: vec![],
+        };
         let mut election = Election::new(mac(1), false, true);
         for tick in 0..3 * REFRESH {
             if tick.is_multiple_of(REFRESH) {

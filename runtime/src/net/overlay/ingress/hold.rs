@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ACCEPT_PAUSE;
 use super::limit::{Slot, Slots};
-use crate::container::Protocol;
+use crate::container::{Protocol, Publish};
 use crate::net::overlay::plan::Plan;
 use crate::net::overlay::pools::Pools;
 use crate::net::overlay::router::UPLINK;
@@ -49,11 +49,12 @@ impl HeldPorts {
         let mut new = Targets::default();
         for service in &plan.services {
             let pool = pools.get(&service.address).map_or(&[][..], Vec::as_slice);
-            for port in service.ingress.iter().filter(|port| port.protocol == Protocol::Tcp) {
-                let replicas = pool.iter().map(|replica| SocketAddr::from((*replica, port.port)));
+            let ranges = service.ingress.iter().filter(|port| port.protocol == Protocol::Tcp);
+            for (outer, inner) in ranges.flat_map(Publish::pairs) {
+                let replicas = pool.iter().map(|replica| SocketAddr::from((*replica, inner)));
                 match plan.ingress.held.contains(&service.address) {
-                    true => _ = new.held.insert(port.host_port),
-                    false => _ = new.replicas.insert(port.host_port, replicas.collect()),
+                    true => _ = new.held.insert(outer),
+                    false => _ = new.replicas.insert(outer, replicas.collect()),
                 }
             }
         }

@@ -19,7 +19,7 @@ use starling_core::effect::Launch;
 use starling_core::ledger::Ledger;
 
 use crate::host;
-use crate::host::grants::Grant;
+use crate::host::grants::{Grant, Grants};
 use crate::host::launch::naming;
 use crate::host::launch::words::{Fault, Word, word};
 
@@ -78,6 +78,24 @@ impl Here {
             Some(decline) => Err(Flaw::new("container.gpus", decline.to_string())),
             None => Ok(ledger.gpus_for(&each, &which)),
         }
+    }
+
+    /// Whether a task could mount this path, by itself or with a grant that exists.
+    pub(crate) async fn check_path(&self, path: &str, how: Use) -> Result<(), Flaw> {
+        let Err(flaw) = resolve("container.mounts", path, how, self).await else { return Ok(()) };
+        let (grants, path) = (Grants::of(&self.data), PathBuf::from(path));
+        let is_granted =
+            move || path.canonicalize().is_ok_and(|real| grants.has_allowed(&real, how));
+        tokio::task::spawn_blocking(is_granted).await.unwrap_or(false).then_some(()).ok_or(flaw)
+    }
+
+    /// Whether a task could use this device.
+    pub(crate) async fn check_device(&self, path: &str) -> Result<(), Flaw> {
+        for below in below(path).await? {
+            let device = PathBuf::from_iter(Path::new(path).components().chain(below.components()));
+            open_to_jobs(&device, self).await?;
+        }
+        Ok(())
     }
 
     /// What nobody who runs as the agent's user shall see.

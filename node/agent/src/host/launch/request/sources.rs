@@ -115,6 +115,7 @@ impl Sources {
             let set = match Creation::of(core, launch, source) {
                 Creation::Always => &mut all.creatable,
                 Creation::UnlessMoved if !has_moved => &mut all.creatable,
+                _ if group.is_some_and(|group| group.follows_with(mount)) => continue,
                 _ if is_elsewhere(source) && !is_provided(source) => &mut all.left_behind,
                 _ => continue,
             };

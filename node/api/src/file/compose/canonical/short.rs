@@ -7,7 +7,7 @@ use super::{IN_HOME, LOCAL, UNKNOWN_OPTIONS, default, mapping};
 use crate::file::compose::{entries, items};
 
 /// How many ports one service may publish, with ranges expanded.
-const PORTS_MAX: usize = 1024;
+const PORTS_MAX: usize = 1 << 16;
 
 pub(super) fn words(value: &Value) -> Result<Value, String> {
     match value {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use gossip_core::container::Networking;
+use gossip_core::container::{MacAddress, Networking};
 use serde_json::json;
 
 use super::{TranslateError, Translation, is_unset, link, network_name, set_fields};
@@ -30,12 +30,14 @@ pub(super) struct Endpoints {
     /// Each with its network.
     aliases: Vec<(String, String)>,
     addresses: BTreeMap<String, Ipv4Addr>,
+    macs: BTreeMap<String, MacAddress>,
 }
 
 impl Endpoints {
     pub(super) fn add_to(&self, own: &mut Networking) {
         own.links.clone_from(&self.links);
         own.addresses.clone_from(&self.addresses);
+        own.macs.clone_from(&self.macs);
         self.aliases.iter().for_each(|(alias, network)| own.add_alias(alias, network));
     }
 
@@ -93,9 +95,12 @@ impl Endpoints {
                 own.addresses.insert(network.to_owned(), address);
                 config.is_local = true;
             }
-            for field in
-                set_fields(endpoint).into_iter().filter(|it| !OF_ENDPOINTS.contains(&it.as_str()))
-            {
+            let mac = text(&endpoint["MacAddress"]).parse().ok().filter(|_| network == name);
+            own.macs.extend(mac.map(|mac| (network.to_owned(), mac)));
+            let is_applied = |field: &str| {
+                OF_ENDPOINTS.contains(&field) || (field == "MacAddress" && mac.is_some())
+            };
+            for field in set_fields(endpoint).into_iter().filter(|field| !is_applied(field)) {
                 if field.starts_with("IP") {
                     return Err(TranslateError::unsupported(
                         format!("{field} on the network {name}"),

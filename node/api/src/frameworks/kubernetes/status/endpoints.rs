@@ -13,7 +13,7 @@ pub(super) fn of(resource: Resource, service: &Value, pods: &[Value]) -> Value {
     let is_selected = |pod: &&Value| {
         meta(pod, "namespace") == namespace
             && pod["status"]["podIP"].is_string()
-            && !is_terminating(pod)
+            && (!is_terminating(pod) || spec["publishNotReadyAddresses"] == true)
             && entries(&spec["selector"]).next().is_some()
             && entries(&spec["selector"])
                 .all(|(key, value)| pod["metadata"]["labels"][key] == *value)
