@@ -53,8 +53,7 @@ pub(super) async fn called(
         Vec::from_iter(BTreeSet::from_iter(names))
     };
     let staying = agent.store.look(staying).await?;
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has_program = std::env::split_paths(&path).any(|folder| folder.join(PROGRAM).is_file());
+    let has_program = crate::host::programs::find(PROGRAM).is_some();
     let obstacles = [
         (!agent.facts.allows_reboot).then(|| NOT_ALLOWED.to_owned()),
         (!has_program).then(|| format!("its agent has no `{PROGRAM}` program in its PATH")),
