@@ -1,4 +1,4 @@
-"""Compare Starling's Engine API with Debian's dockerd through the same CLI. Use a release build.
+"""Compare Starling's Engine API with Debian 13's dockerd through one CLI. Use a release build.
 
 Each engine is one node that has the image, and uses its default network. The times are medians
 of whole commands, so they include the client's own start.

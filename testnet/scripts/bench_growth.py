@@ -9,7 +9,6 @@ without replicas that no node can run. `footprint` compares an idle node with an
 import argparse
 import itertools
 import os
-import shutil
 import statistics
 import time
 from collections.abc import Callable, Iterator
@@ -40,7 +39,7 @@ from .common import (
     run_main,
     wait_until,
 )
-from .common.docker import DOCKER_PACKAGES
+from .common.docker import DOCKER_PACKAGES, docker_programs
 from .docker.client import Tools, install_tools
 from .kubernetes.install import install_kubectl
 from .kubernetes.kubectl import IDLE, IMAGE, PORT, Kubectl, is_ready, pod
@@ -54,7 +53,7 @@ SETTLE_SECONDS = 3
 CLEANUP_SECONDS = 0.2
 PLACEMENT_ROUNDS = 5
 PLACEMENT_PAUSE_SECONDS = 0.05
-DOCKER_PROGRAMS = ["/usr/sbin/dockerd", "containerd", "containerd-shim-runc-v2", "runc"]
+DOCKER_PROGRAMS = ["dockerd", "containerd", "containerd-shim-runc-v2", "runc"]
 
 MAX_CPU_RATIO = 2
 MAX_DOCKERD_RATIOS = {"docker run --rm": 0.15, "docker inspect": 1, "docker ps": 1}
@@ -343,7 +342,7 @@ def bench_footprint(options: Options, tools: Tools, report: Report) -> None:
     with start_dockerd(tools) as engine:
         dockerd = idle_footprint(engine, options)
     size = options.starling.stat().st_size / 1e6
-    programs = [Path(shutil.which(name) or name) for name in DOCKER_PROGRAMS]
+    programs = [docker_programs() / name for name in DOCKER_PROGRAMS]
     docker_size = sum(program.stat().st_size for program in programs) / 1e6
     print(f"idle with {options.idle_containers} containers")
     print(f"  Starling: {size:.1f} MB, {starling}")

@@ -1,4 +1,4 @@
-"""Times the commands of a project with two services, beside Docker Compose on Debian's dockerd."""
+"""Times the commands of a project with two services, beside Docker Compose on dockerd."""
 
 import statistics
 import time

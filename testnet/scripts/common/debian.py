@@ -9,6 +9,7 @@ from .checks import Failure, require_root
 from .command import run
 
 SUITE = "bookworm"
+NEWER_SUITE = "trixie"
 INSTALL_TIMEOUT = 1800
 APT_GET = ["apt-get", "-qy", "-o", "DPkg::Lock::Timeout=600", "--no-install-recommends"]
 APT_ENV = {"DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
@@ -35,9 +36,15 @@ exec chroot "$1" sh -ec "$2"
 
 
 def apt_install(*packages: str) -> None:
-    """Install the packages that the host lacks. Needs no network if it has them all."""
+    """Install the packages that the host lacks. Needs no network if it has them all.
+
+    Packages named `NAME/trixie` would replace the host's libraries, so they are only `unpacked`.
+    """
     listing = run("dpkg-query", "-W", "-f", "${Package} ${db:Status-Status}\n").stdout.splitlines()
-    missing = [package for package in packages if f"{package} installed" not in listing]
+    newer = [package for package in packages if _is_newer(package)]
+    missing = [
+        name for name in packages if f"{name} installed" not in listing and name not in newer
+    ]
     if missing:
         require_root()
         # apt waits for dpkg's lock, but not for those of its own lists and downloads.
@@ -45,6 +52,8 @@ def apt_install(*packages: str) -> None:
             # An unrelated repository may be unreachable. The install reports what matters.
             run(*APT_GET, "update", check=False, timeout=INSTALL_TIMEOUT)
             run(*APT_GET, "install", *missing, env=APT_ENV, timeout=INSTALL_TIMEOUT)
+    if newer:
+        unpacked(*newer)
 
 
 def debian_mirror() -> str:
@@ -90,13 +99,40 @@ def install_into(
 
 
 def unpacked(*packages: str) -> Path:
-    """Return a cached directory with the files of these packages, without installing them."""
+    """Return a cached directory with the files of these packages, without installing them.
+
+    They come from the host's release, or from Debian 13 if all are named `NAME/trixie`.
+    """
+    newer = all(map(_is_newer, packages))
 
     def build(root: Path) -> None:
         with locked("apt"):
-            run(*APT_GET, "update", check=False, timeout=INSTALL_TIMEOUT)
-            run(*APT_GET, "download", *packages, cwd=root.parent, timeout=INSTALL_TIMEOUT)
+            apt = _newer_apt(root.with_name("apt")) if newer else APT_GET
+            run(*apt, "update", check=newer, timeout=INSTALL_TIMEOUT)
+            run(*apt, "download", *packages, cwd=root.parent, timeout=INSTALL_TIMEOUT)
         for archive in root.parent.glob("*.deb"):
             run("dpkg-deb", "--extract", archive, root)
 
-    return cached(f"{packages[0]}-files", packages, build)
+    return cached(f"{packages[0].replace('/', '-')}-files", packages, build)
+
+
+def _is_newer(package: str) -> bool:
+    return package.endswith(f"/{NEWER_SUITE}")
+
+
+def _newer_apt(state: Path) -> list[str]:
+    """Return an apt-get command for `NEWER_SUITE` that keeps its lists in `state`."""
+    (state / "lists/partial").mkdir(parents=True)
+    (state / "status").touch()
+    (state / "sources.list").write_text(
+        f"deb [target=Packages] {debian_mirror()} {NEWER_SUITE} main\n"
+    )
+    settings = {
+        "APT::Update::Error-Mode": "any",
+        "Dir::Cache": state,
+        "Dir::Etc::SourceList": state / "sources.list",
+        "Dir::Etc::SourceParts": "/dev/null",
+        "Dir::State": state,
+        "Dir::State::status": state / "status",
+    }
+    return [*APT_GET, *(f"--option={name}={value}" for name, value in settings.items())]

@@ -1,4 +1,7 @@
-"""A private instance of Debian's Docker, the reference for container behaviour."""
+"""A private instance of Debian 13's Docker, the reference for container behaviour.
+
+`python -m scripts.common.docker` installs it and prints the directory of its programs.
+"""
 
 import json
 import os
@@ -8,16 +11,49 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from .checks import Failure, wait_until
+from .cache import cached
+from .checks import Failure, run_main, wait_until
 from .command import Arg, Result, run
+from .debian import NEWER_SUITE, apt_install, unpacked
 
-DOCKER_PACKAGES = ["docker.io", "iptables"]
+ENGINE_PACKAGES = [
+    f"{name}/{NEWER_SUITE}"
+    for name in ("docker.io", "docker-cli", "containerd", "runc", "tini", "libc6", "libseccomp2")
+]
+# For `apt_install`. The builder tests use the client in the host's docker.io.
+DOCKER_PACKAGES = ["docker.io", "iptables", "patchelf", *ENGINE_PACKAGES]
+PROGRAMS = [
+    "bin/containerd",
+    "bin/containerd-shim-runc-v2",
+    "bin/docker",
+    "bin/docker-init",
+    "sbin/docker-proxy",
+    "sbin/dockerd",
+]
 CGROUPS = Path("/sys/fs/cgroup")
 
 
-class Docker:
-    """`with Docker(...) as docker` runs dockerd. Call `enter_private_namespaces` first.
+def docker_programs() -> Path:
+    """Return a cached directory with the client, dockerd and the programs that dockerd starts."""
+    usr = unpacked(*ENGINE_PACKAGES) / "usr"
 
+    def build(directory: Path) -> None:
+        directory.mkdir()
+        for program in PROGRAMS:
+            (directory / Path(program).name).symlink_to(usr / program)
+        # Only runc needs a newer C library than Debian 12's. It executes /proc/self/exe, so a
+        # script that calls the loader would not work.
+        [loader] = usr.glob("lib/*/ld-linux*")
+        libraries: list[Arg] = ["--set-interpreter", loader, "--set-rpath", loader.parent]
+        run("patchelf", *libraries, "--output", directory / "runc", usr / "sbin/runc")
+
+    return cached("docker-programs", (usr, PROGRAMS), build)
+
+
+class Docker:
+    """`with Docker(...) as docker` runs dockerd.
+
+    First install `DOCKER_PACKAGES` and call `enter_private_namespaces`.
     `settings` are added to daemon.json.
     """
 
@@ -26,11 +62,14 @@ class Docker:
         directory: Path,
         prefix: Sequence[Arg] = (),
         settings: Mapping[str, object] | None = None,
+        client: Path | None = None,
     ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.prefix = prefix
         self.settings = settings or {}
+        self.programs = docker_programs()
+        self.client = client or self.programs / "docker"
         self.socket = directory / "api.sock"
         self.env = {"HOME": str(directory), "DOCKER_HOST": f"unix://{self.socket}"}
         self._cgroup = f"testnet-docker-{os.getpid()}"
@@ -42,9 +81,11 @@ class Docker:
             run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")
             cleanup.callback(self._remove_cgroups)
             log = self.directory / "dockerd.log"
+            dockerd = self.programs / "dockerd"
             with log.open("w") as output:
                 daemon = subprocess.Popen(
-                    [*self.prefix, "/usr/sbin/dockerd", "--config-file", self._write_config()],
+                    [*self.prefix, dockerd, "--config-file", self._write_config()],
+                    env={**os.environ, "PATH": f"{self.programs}:{os.environ['PATH']}"},
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
@@ -63,15 +104,12 @@ class Docker:
 
     def cli(self, *args: Arg, check: bool = True, timeout: float = 120, stdin: str = "") -> Result:
         """Run `docker ARGS` against this daemon."""
-        return run(
-            "/usr/bin/docker", *args, check=check, timeout=timeout, stdin=stdin, env=self.env
-        )
+        return run(self.client, *args, check=check, timeout=timeout, stdin=stdin, env=self.env)
 
     def _write_config(self) -> Path:
         config = {
             "hosts": [self.env["DOCKER_HOST"]],
             "data-root": str(self.directory / "data"),
-            "deprecated-key-path": str(self.directory / "key.json"),
             "exec-opts": ["native.cgroupdriver=cgroupfs"],
             "cgroup-parent": f"/{self._cgroup}",
             **self.settings,
@@ -84,3 +122,13 @@ class Docker:
         groups = [*CGROUPS.glob(self._cgroup), *CGROUPS.glob(f"*/{self._cgroup}")]
         for group in {group.resolve() for group in groups}:
             run("find", group, "-type", "d", "-delete", check=False)
+
+
+def main() -> int:
+    apt_install(*DOCKER_PACKAGES)
+    print(docker_programs())
+    return 0
+
+
+if __name__ == "__main__":
+    run_main(main)

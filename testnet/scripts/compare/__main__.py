@@ -1,4 +1,4 @@
-"""Run the same probe under Debian's Docker and under Starling, and compare the results."""
+"""Run the same probe under Debian 13's Docker and under Starling, and compare the results."""
 
 import re
 import socket
@@ -19,18 +19,20 @@ from ..common import (
     scratch_dir,
 )
 from ..common.docker import DOCKER_PACKAGES, Docker
+from ..docker.client import install_tools
 from .cases import CASES, Case
-from .engine import HOST_ADDRESS, Engine, image_archives, new_network
+from .engine import HOST_ADDRESS, Engine, Network, image_archives
 from .known import KNOWN, NOT_COMPARED, Known
+from .ports import PORT_SCENARIOS
 from .scenarios import SCENARIOS, Scenario
 
-ALL_CASES: list[Case | Scenario] = [*CASES, *SCENARIOS]
+ALL_CASES: list[Case | Scenario] = [*CASES, *SCENARIOS, *PORT_SCENARIOS]
 ABSENT = "(absent)"
 
 
 @contextmanager
-def engines(binary: Path, archives: list[Path]) -> Iterator[list[Engine]]:
-    """Yield Docker, a default agent, and an agent with --trust-jobs."""
+def engines(binary: Path, client: Path, archives: list[Path]) -> Iterator[list[Engine]]:
+    """Yield Docker without firewall rules, Docker, a default agent, and one with --trust-jobs."""
     with scratch_dir() as scratch, ExitStack() as cleanup:
         for name, text in {
             "resolv.conf": f"nameserver {HOST_ADDRESS}\nsearch host.test\noptions timeout:1\n",
@@ -45,15 +47,22 @@ def engines(binary: Path, archives: list[Path]) -> Iterator[list[Engine]]:
         disk = run("losetup", "--find", "--show", scratch / "disk").stdout.strip()
         cleanup.callback(run, "losetup", "--detach", disk)
 
-        docker = Docker(scratch / "docker", new_network(scratch / "docker.net"))
-        daemons: list[Agent | Docker] = [cleanup.enter_context(docker)]
-        for name, flags in [("default", []), ("trusted", ["--trust-jobs"])]:
-            agent = Agent(binary, scratch / name, name, flags, new_network(scratch / f"{name}.net"))
-            daemons.append(cleanup.enter_context(agent))
+        networks = [Network(scratch / f"network-{number}") for number in range(4)]
+        proxy, docker, default, trusted = (network.prefix for network in networks)
+        daemons: list[Agent | Docker] = [
+            # In its own mount namespace it keeps its /run when the next dockerd covers that.
+            Docker(scratch / "proxy", [*proxy, "unshare", "--mount"], {"iptables": False}, client),
+            Docker(scratch / "docker", docker, client=client),
+            Agent(binary, scratch / "default", "default", [], default),
+            Agent(binary, scratch / "trusted", "trusted", ["--trust-jobs"], trusted),
+        ]
         for daemon in daemons:
+            cleanup.enter_context(daemon)
             for archive in archives:
                 daemon.cli("image", "load", "-i", archive)
-        yield [Engine(daemon, shared / "files", disk) for daemon in daemons]
+            daemon.cli("network", "create", "named")
+        pairs = zip(daemons, networks, strict=True)
+        yield [Engine(daemon, network, shared / "files", disk) for daemon, network in pairs]
 
 
 def compare(case: Case | Scenario, docker: Engine, starling: Engine, seen: set[Known]) -> None:
@@ -100,12 +109,14 @@ def main() -> int:
         if not any(word in case.name for case in ALL_CASES):
             parser.error(f"no case has {word!r} in its name; try a flag without dashes, like tmpfs")
     apt_install(*DOCKER_PACKAGES, "curl", "iproute2")
+    # The client of Docker 26.1.5 drops --device-read-bps and the other I/O limits.
+    client = install_tools().docker
     archives = image_archives()
     enter_private_namespaces()
 
     report = Report()
     seen: set[Known] = set()
-    with engines(args.starling, archives) as (docker, default, trusted):
+    with engines(args.starling, client, archives) as (proxy, docker, default, trusted):
         with report.test("every shared flag has a case"):
             check_coverage(docker, default)
         for case in ALL_CASES:
@@ -114,8 +125,9 @@ def main() -> int:
             if "--privileged" in case.flags and not has_all_capabilities():
                 report.skip(case.name, "Docker needs every capability, and this host lacks some")
             else:
+                reference = proxy if isinstance(case, Scenario) and case.many_ports else docker
                 with report.test(case.name):
-                    compare(case, docker, trusted if case.trusted else default, seen)
+                    compare(case, reference, trusted if case.trusted else default, seen)
     for entry in KNOWN:
         if entry in seen:
             print(f"known difference: {entry.reason}")

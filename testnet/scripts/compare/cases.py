@@ -85,6 +85,7 @@ PROCESS = [
     Case("--env FROM_IMAGE", "environment", image="configured"),
     Case("--env EMPTY=flag --env-file {dir}/variables", "environment"),
     Case("--log-driver json-file plain true"),
+    Case("--quiet plain echo output=kept"),
     Case("--cidfile {dir}/id plain true"),
     Case("--platform linux", "show machine uname -m"),
     Case("--name My_app.v1 plain true"),
@@ -117,6 +118,7 @@ ISOLATION = [
 
 NETWORK = [
     Case("--network bridge", "namespaces; network"),
+    Case("--network named --network-alias db", "can alias ping -c1 -W1 db"),
     Case("--network none", "namespaces; everything"),
     Case("--network host", "namespaces; everything; show name hostname; address from-host"),
     Case("--network host --userns host", "network", trusted=True),

@@ -15,6 +15,20 @@ from ..common.recipes import BUSYBOX_CONFIG
 Facts = dict[str, str]
 
 HOST_ADDRESS = "192.0.2.1"
+# The host's addresses on the link to its client.
+LAN_ADDRESSES = ("198.51.100.1", "198.51.100.2", "2001:db8::1")
+CLIENT_ADDRESS = "198.51.100.9"
+HOST_SETUP = f"""link set lo up
+address add {HOST_ADDRESS}/32 dev lo
+link set lan up
+address add {LAN_ADDRESSES[0]}/24 dev lan
+address add {LAN_ADDRESSES[1]}/24 dev lan
+address add {LAN_ADDRESSES[2]}/64 dev lan nodad
+"""
+CLIENT_SETUP = f"""link set lan up
+address add {CLIENT_ADDRESS}/24 dev lan
+address add 2001:db8::9/64 dev lan nodad
+"""
 IMAGE_FILES = """
 mkdir run var www
 ln -s /run var/run
@@ -46,17 +60,24 @@ def image_archives() -> list[Path]:
     return [write_archive(name, [layer], config) for name, config in IMAGES.items()]
 
 
-def new_network(file: Path) -> list[Arg]:
-    """Create a network namespace and return the command prefix that enters it."""
-    file.touch()
-    setup = f"ip link set lo up; ip address add {HOST_ADDRESS}/32 dev lo"
-    run("unshare", f"--net={file}", "sh", "-ec", setup)
-    return ["nsenter", f"--net={file}"]
+class Network:
+    """The network namespaces of an engine's host and of a client, with a link between them."""
+
+    def __init__(self, stem: Path) -> None:
+        self.host, self.client = stem.with_suffix(".host"), stem.with_suffix(".client")
+        self.prefix: list[Arg] = ["nsenter", f"--net={self.host}"]
+        link = f"link add lan type veth peer name lan netns {self.client}\n"
+        for file in (self.client, self.host):
+            file.touch()
+            run("unshare", f"--net={file}", "true")
+        for file, setup in [(self.host, link + HOST_SETUP), (self.client, CLIENT_SETUP)]:
+            run("nsenter", f"--net={file}", "ip", "-batch", "-", stdin=setup)
 
 
 @dataclass(frozen=True)
 class Engine:
     daemon: Agent | Docker
+    network: Network
     # The directory of `fixtures`.
     files: Path
     # A loop device, for I/O limits.

@@ -93,7 +93,31 @@ KNOWN = [
     Known(r"env.STARLING_\w+", ".*", "STARLING_* variables identify the job, task and node"),
     Known("dockerenv", "no", "/.dockerenv identifies Docker"),
     Known("/dev/core", "/proc/kcore", "/dev/core exists even if the kernel has no /proc/kcore"),
-    Known("ipv6-loopback", "yes", "::1 works; Docker 20.10 disables IPv6 in containers"),
+    Known(
+        r"(tcp|udp)\.host\.::1",
+        "Connection refused|no answer",
+        "a published port does not answer at ::1",
+    ),
+    Known("mtu", "mtu 65536 mtu 1420 mtu 1500", "eth0 is on the cluster network, eth1 on a bridge"),
+    Known(
+        "resolver.nameserver",
+        r"169\.254\.1\.1|10\.[\d.]+ 192\.0\.2\.1",
+        "the cluster's name server comes first",
+        "^(?!.*--dns )",
+    ),
+    Known(
+        "resolver.search",
+        r"(default\.)?svc\.cluster\.local host\.test",
+        "the search list starts with the cluster's domain",
+        "^(?!.*--dns)",
+    ),
+    Known("resolver.options", "timeout:1 ndots:0", "no search list sets ndots:0", r"-search \. "),
+    Known(
+        "name",
+        "subject-1\n",
+        "container:JOB gives the replica's default host name, not its --hostname",
+        "shared_network",
+    ),
     Known(
         "resolves-itself", "yes", "the host name resolves in every mode", "--network (none|host)"
     ),

@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -26,6 +27,10 @@ class Scenario:
     inspect: Callable[[Engine], Facts]
     image: str = "plain"
     trusted: bool = False
+    # Whether the reference is the dockerd without firewall rules, which are slow to add.
+    many_ports: bool = False
+    # Flags that only Docker gets.
+    docker_flags: str = ""
 
     @property
     def name(self) -> str:
@@ -34,6 +39,8 @@ class Scenario:
     def observe(self, engine: Engine) -> Facts:
         args = ["--detach", "--pull", "never", "--name", NAME, "-v", f"{engine.files}/user:/out"]
         args += shlex.split(self.flags.format(dir=engine.files))
+        if isinstance(engine.daemon, Docker):
+            args += shlex.split(self.docker_flags)
         try:
             engine.daemon.cli(
                 "run", *args, self.image, "sh", "-c", f"trap exit TERM USR2; {self.script}"
@@ -132,7 +139,23 @@ def propagation(engine: Engine) -> Facts:
         run("umount", target)
 
 
+def time_until_healthy(engine: Engine) -> Facts:
+    def healthy() -> bool:
+        if isinstance(engine.daemon, Docker):
+            status = engine.daemon.cli("inspect", "-f", "{{.State.Health.Status}}", NAME).stdout
+            return status.strip() == "healthy"
+        tasks = engine.daemon.listed("tasks", job=NAME)
+        return any(task.get("health", {}).get("state") == "healthy" for task in tasks)
+
+    started = (engine.files / "user/ready").stat().st_mtime
+    wait_until("a healthy container", healthy, timeout=15, interval=0.25)
+    seconds = time.time() - started
+    # The cases have their first check after 1 s or after 5 s.
+    return {"healthy": "within 3 s" if seconds < 3 else "within 8 s" if seconds < 8 else "later"}
+
+
 HEALTH = "--health-interval 1s --health-timeout 5s --health-retries 2 --health-start-period 1s"
+SLOW_HEALTH = "--health-cmd 'test -e /out/ready' --health-interval 5m --health-start-period 5m"
 REPORT_CHECK = f"sleep 4; ls /tmp >/out/result; {IDLE}"
 THIRD_START = f"{COUNT_STARTS}; [ $(wc -l </out/starts) = 3 ]"
 SCENARIOS = [
@@ -161,6 +184,9 @@ SCENARIOS = [
     Scenario("--label a.b=c --label bare --label-file {dir}/variables", IDLE, labels),
     Scenario(f"--health-cmd 'touch /tmp/$(id -u)' -u app {HEALTH}", REPORT_CHECK, result),
     Scenario("--health-retries 5", REPORT_CHECK, result, image="checked"),
+    # Docker 26.1.5 lacks the documented default of 5 s (moby/moby#47799).
+    Scenario(SLOW_HEALTH, IDLE, time_until_healthy, docker_flags="--health-start-interval 5s"),
+    Scenario(f"{SLOW_HEALTH} --health-start-interval 1s", IDLE, time_until_healthy),
     Scenario("--no-healthcheck", REPORT_CHECK, result, image="checked"),
     Scenario(
         "--log-opt max-size=1m --log-opt max-file=3",

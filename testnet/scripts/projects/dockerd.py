@@ -1,4 +1,4 @@
-"""Debian's dockerd on a host of the cluster."""
+"""Debian 13's dockerd on a host of the cluster."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
