@@ -77,7 +77,9 @@ impl Shared {
             session.plug(id.as_str(), (number, !lans.is_empty()), namespace.as_fd())
         };
         let address = self.loans.overlay_number(id).map(plug).transpose()?;
-        self.loans.connect(id, namespace, address, &self.tasks_path.join(id.as_str()).join(ETC))
+        self.loans.connect(id, namespace, address, &self.tasks_path.join(id.as_str()).join(ETC))?;
+        let routed = if lans.is_empty() { Ok(()) } else { lan::route_by_source(namespace.as_fd()) };
+        routed.map_err(|error| crate::order::chain(&error))
     }
 
     /// Replaces the bridge with one in another subnet. Outbound connections of containers break.

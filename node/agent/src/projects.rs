@@ -204,13 +204,16 @@ impl Projects {
             return self.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
-        let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
+        let mut warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
         self.add_volumes(&mut request).await?;
-        let replicated = request
-            .prerequisites
-            .volumes
-            .iter()
-            .filter(|volume| volume.replication.is_some_and(|wanted| wanted.copies > Some(1)));
+        let volumes = &request.prerequisites.volumes;
+        let project = request.specs.iter().find_map(|spec| spec.project()).map(str::to_owned);
+        let (converted, notices) = self.plan_conversions(principal, volumes, project).await?;
+        warnings.extend(notices);
+        let declared = volumes.iter().filter(|volume| {
+            !volume.external && volume.replication.is_some_and(|wanted| wanted.copies > Some(1))
+        });
+        let replicated = declared.chain(converted.into_iter().map(|(volume, _)| volume));
         let mut planned = Planned {
             replicated: replicated.map(|volume| volume.name.clone()).collect(),
             ..Planned::default()

@@ -156,9 +156,32 @@ pub(crate) fn attach(ports: &[LanPort], netns: BorrowedFd<'_>) -> Result<(), Lan
             }
         })?;
         let arp = executor::within(netns, || Arp::open(index, mac))??;
+        route_by_source(netns)?;
         (0..PROBES).for_each(|_| arp.request(None, port.address, port.address));
     }
     Ok(())
+}
+
+/// Makes each answer leave by the interface that has its source address. A client on the LAN may come
+/// through a published port, and one on another subnet through the LAN's gateway.
+pub(crate) fn route_by_source(netns: BorrowedFd<'_>) -> Result<(), LanError> {
+    let mut inside = executor::enter(netns)?;
+    let mut add = || {
+        let (routes, addresses) = (route::routes(&mut inside)?, route::addresses(&mut inside)?);
+        for own in addresses {
+            let default =
+                routes.iter().find(|way| way.to.prefix() == 0 && way.by == Some(own.index));
+            let Some(default) = default else { continue };
+            let table = own.address.to_bits();
+            Route::new(Subnet::around(own.address, own.prefix), own.index)
+                .put_in(&mut inside, table)?;
+            Route { gateway: default.via, ..Route::new(default.to, own.index) }
+                .put_in(&mut inside, table)?;
+            route::add_source_rule(&mut inside, own.address, table)?;
+        }
+        Ok(())
+    };
+    Ok(add().map_err(failed("route the container's answers"))?)
 }
 
 /// Removes the container's interfaces, so that another host can take their addresses.

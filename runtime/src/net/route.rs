@@ -22,6 +22,7 @@ use netlink_packet_route::link::{
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::addresses::{Mac, Prefix6, Subnet};
@@ -456,6 +457,28 @@ fn route(message: &RouteMessage) -> Option<Route> {
     );
     let to = Subnet::around(to, message.header.destination_prefix_length);
     foreign.then_some(Route { to, by, via })
+}
+
+/// Routes the packets from an address by another table, unless that is done already.
+pub(super) fn add_source_rule(
+    wire: &mut Wire,
+    source: Ipv4Addr,
+    table: u32,
+) -> Result<(), WireError> {
+    /// After the local table, and before the main one.
+    const PRIORITY: u32 = 1000;
+    let mut message = RuleMessage::default();
+    (message.header.family, message.header.src_len) = (AddressFamily::Inet, 32);
+    message.header.action = RuleAction::ToTable;
+    message.attributes = vec![
+        RuleAttribute::Source(source.into()),
+        RuleAttribute::Table(table),
+        RuleAttribute::Priority(PRIORITY),
+    ];
+    match wire.ask(NLM_F_CREATE | NLM_F_EXCL, RouteNetlinkMessage::NewRule(message)) {
+        Err(error) if error.is(&[libc::EEXIST]) => Ok(()),
+        done => done,
+    }
 }
 
 /// Sets `route_localnet` of an interface, in the namespace of `wire`.

@@ -23,17 +23,21 @@ use crate::error::{Gone, ServiceError};
 use crate::host::launch::naming::short;
 use crate::host::launch::request::{Flaw, Here, lan_port, publish};
 use crate::peer::{self, http::decode_reply};
+use crate::store::Interest;
 
 pub(crate) const PATH: &str = "/v1/local/host-needs";
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The loop rests at least this many times as long as a check took.
 const REST_FACTOR: u32 = 20;
+/// The network daemon takes a new ingress port meanwhile.
+const SETTLES_WITHIN: Duration = Duration::from_secs(1);
 const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 /// Keeps the card small.
 const UNMET_MAX: usize = 32;
 
 /// What the state says of this host.
+#[derive(PartialEq, Eq)]
 struct Facts {
     needs: BTreeSet<HostNeed>,
     trusts_jobs: bool,
@@ -113,18 +117,21 @@ async fn check(agent: &Agent, facts: &Facts, need: &HostNeed) -> Option<Lack> {
     }
 }
 
-/// Checks the needs of the stored services, and these too.
-async fn find(agent: &Agent, planned: BTreeSet<HostNeed>) -> Result<Vec<UnmetNeed>, Gone> {
+async fn check_all(agent: &Agent, facts: Option<&Facts>) -> Vec<UnmetNeed> {
     let mut all = Vec::new();
-    let Some(facts) = agent.store.look(|core, _| Facts::of(core, planned)).await? else {
-        return Ok(all);
-    };
+    let Some(facts) = facts else { return all };
     for need in &facts.needs {
-        let lack = check(agent, &facts, need).await;
+        let lack = check(agent, facts, need).await;
         all.extend(lack.map(|lack| UnmetNeed { need: need.to_string(), lack }));
     }
     all.truncate(UNMET_MAX);
-    Ok(all)
+    all
+}
+
+/// Checks the needs of the stored services, and these too.
+async fn find(agent: &Agent, planned: BTreeSet<HostNeed>) -> Result<Vec<UnmetNeed>, Gone> {
+    let facts = agent.store.look(|core, _| Facts::of(core, planned)).await?;
+    Ok(check_all(agent, facts.as_ref()).await)
 }
 
 pub(crate) async fn local(
@@ -159,17 +166,25 @@ pub(crate) async fn ask_all(
     Ok(answers.into_iter().flatten().flatten().collect())
 }
 
-/// Runs until the agent stops.
+/// Runs until the agent stops. New needs are checked at once, because they decide where copies go.
 pub(crate) async fn run(agent: Agent) -> Result<(), Gone> {
-    let mut reported = None;
+    let mut changes = agent.store.watch(Interest::Everything);
+    let (mut checked, mut reported, mut due) = (None, None, Instant::now());
     loop {
+        changes.take();
+        let facts = agent.store.look(|core, _| Facts::of(core, BTreeSet::new())).await?;
         let began = Instant::now();
-        let unmet = find(&agent, BTreeSet::new()).await?;
-        if reported.as_ref() != Some(&unmet) {
-            agent.store.report(Input::Unmet(unmet.clone().into())).await;
-            reported = Some(unmet);
+        if facts != checked || began >= due {
+            let unmet = check_all(&agent, facts.as_ref()).await;
+            due = began + (began.elapsed() * REST_FACTOR).clamp(CHECK_EVERY, 6 * CHECK_EVERY);
+            if reported.as_ref() != Some(&unmet) {
+                agent.store.report(Input::Unmet(unmet.clone().into())).await;
+            }
+            (checked, reported) = (facts, Some(unmet));
         }
-        tokio::time::sleep((began.elapsed() * REST_FACTOR).clamp(CHECK_EVERY, 6 * CHECK_EVERY))
-            .await;
+        let has_needs = checked.as_ref().is_some_and(|facts| !facts.needs.is_empty());
+        let pause = if has_needs { due.duration_since(Instant::now()) } else { Duration::MAX };
+        timeout(pause, changes.next()).await.ok().transpose()?;
+        tokio::time::sleep(SETTLES_WITHIN).await;
     }
 }

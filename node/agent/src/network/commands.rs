@@ -7,6 +7,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::overlay::{NetworkSettings, OverlaySettings};
 use gossip_core::spec::DEFAULT_NAMESPACE;
 use runtime::net::overlay::Status;
+use starling_api::access::Role;
 use starling_api::network::{
     ConfigureOverlay, CreateNetwork, EndpointView, NetworkView, OverlayView, PeerView, PortView,
     RouteView, ServiceView,
@@ -26,7 +27,6 @@ use crate::host::clock::wall_now;
 use crate::objects::references::{not_found, permitted_name};
 use crate::objects::{retention, values};
 use crate::store::Reader;
-use crate::store::admission::Need;
 use crate::usage::Usage;
 
 /// Values of `--network` that are no networks.
@@ -73,8 +73,7 @@ impl NetworkManager {
         request.check().map_err(ServiceError::invalid)?;
         let name = permitted_name(principal, Kind::Network, &request.name)?;
         if request.lan.is_some() {
-            let need = Need::Admin("a macvlan network puts containers on the LAN".to_owned());
-            self.agent.admission(principal, |rules| rules.change([need])).await??;
+            principal.authorize(Role::Admin, "creating a macvlan network")?;
         }
         let (wanted, settings) = (name.clone(), request.settings());
         let create = move |core: &Core| {
@@ -117,8 +116,11 @@ impl NetworkManager {
         ack: Ack,
     ) -> Result<Accepted, ServiceError> {
         let name = permitted_name(principal, Kind::Network, name)?;
-        let wanted = name.clone();
+        let (wanted, caller) = (name.clone(), principal.clone());
         let remove = move |core: &Core| {
+            if network(core, &wanted)?.lan.is_some() {
+                caller.authorize(Role::Admin, "removing a macvlan network")?;
+            }
             let in_use = Complaint::new("in_use", format!("{wanted} cannot be removed"));
             match network(core, &wanted)?.jobs {
                 _ if wanted.name == DEFAULT_NETWORK => {

@@ -273,10 +273,7 @@ pub(super) fn replicas(
                     .unwrap_or_default(),
                 is_internal: *node == me
                     && attached.is_none_or(|it| is_internal(core, it, &spec.namespace)),
-                // It would answer a client on its LAN through that interface.
-                is_direct: *node == me
-                    && spec.project().is_some()
-                    && container.networking.lans.is_empty(),
+                is_direct: *node == me && spec.project().is_some(),
                 links: links
                     .map(|(alias, name)| (alias.to_lowercase(), name.to_lowercase()))
                     .collect(),

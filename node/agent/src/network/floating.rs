@@ -12,6 +12,7 @@ use gossip_core::condition::NodeCondition;
 use gossip_core::fact::{ClaimState, NodeCard};
 use gossip_core::id::NodeId;
 use gossip_core::overlay::{FloatingAddress, FloatingState};
+use gossip_core::spec::JobSpec;
 use gossip_core::watch::{Cause, Opinion};
 use runtime::net::Mac;
 use runtime::net::overlay::{AddressProbe, Floating, Status, probe_address};
@@ -105,7 +106,7 @@ impl Followed {
         let state = core.state();
         let candidates = state.services().filter_map(|(job, spec)| {
             let (group, own) = spec.groups.first().zip(container(spec))?;
-            let is_bound = own.ports.iter().any(|port| port.host_ip == Some(address.into()));
+            let is_bound = has_port_on(spec, address);
             let ingress = &own.networking.ingress;
             let is_web = ingress.iter().any(|port| matches!(port.published, 80 | 443));
             let is_direct =
@@ -234,6 +235,39 @@ impl Addresses {
     }
 }
 
+/// The active jobs with a port on this address.
+fn bound_to(core: &Core, address: Ipv4Addr) -> impl Iterator<Item = &JobSpec> {
+    let services = core.state().services().filter(|(job, _)| !core.is_over(job));
+    services.map(|(_, spec)| spec).filter(move |spec| has_port_on(spec, address))
+}
+
+fn has_port_on(spec: &JobSpec, address: Ipv4Addr) -> bool {
+    container(spec)
+        .is_some_and(|own| own.ports.iter().any(|port| port.host_ip == Some(address.into())))
+}
+
+/// An address is on one node at a time, so only jobs that run together can have ports on it.
+pub(super) fn check_ports(core: &Core, spec: &JobSpec) -> Result<(), ServiceError> {
+    let is_apart = |other: &&JobSpec| {
+        let is_project = spec.project().is_some() && other.project() == spec.project();
+        other.namespace != spec.namespace || !(is_project || other.name == spec.name)
+    };
+    for address in core.state().floating_addresses().filter(|own| has_port_on(spec, *own)) {
+        let Some(other) = bound_to(core, address).find(is_apart) else { continue };
+        let holder = if other.namespace == spec.namespace {
+            other.reference()
+        } else {
+            "a job of another namespace".to_owned()
+        };
+        let message = format!("{} cannot publish a port on {address}", spec.reference());
+        let complaint = Complaint::new("address_in_use", message)
+            .because(format!("this floating address follows {holder}"))
+            .hint("publish an ingress port without the address, which answers there too, or add another floating address");
+        return Err(ServiceError::conflict(complaint));
+    }
+    Ok(())
+}
+
 /// What this node's card says of them.
 pub(super) fn states(status: &Status) -> Vec<FloatingState> {
     let all = status.floating.iter();
@@ -325,13 +359,19 @@ impl NetworkManager {
             .hint("`starling network address ls` lists them");
         let missing = move || ServiceError::new(ErrorKind::NotFound, missing.clone());
         let address: Ipv4Addr = address.parse().map_err(|_invalid| missing())?;
-        let remove = move |core: &Core| match core
-            .state()
-            .floating_addresses()
-            .any(|known| known == address)
-        {
-            true => Ok(None::<FloatingAddress>),
-            false => Err(missing()),
+        let remove = move |core: &Core| {
+            core.state()
+                .floating_addresses()
+                .find(|known| *known == address)
+                .ok_or_else(&missing)?;
+            let Some(user) = bound_to(core, address).next() else {
+                return Ok(None::<FloatingAddress>);
+            };
+            let complaint = Complaint::new("in_use", format!("{address} cannot be removed"))
+                .because(format!("{} publishes a port on it", user.reference()));
+            Err(ServiceError::conflict(
+                complaint.hint("stop that job, or publish the port without the address"),
+            ))
         };
         let accepted =
             values::update(&self.agent, principal, FloatingAddress::object(address), ack, remove)

@@ -210,13 +210,18 @@ pub(crate) async fn check_conflicts(
     spec: &JobSpec,
 ) -> Result<(), ServiceError> {
     let Some(container) = container(spec) else { return Ok(()) };
-    if !container.networking.addresses.is_empty() {
+    let has_address = container.ports.iter().any(|port| port.own_address().is_some());
+    if has_address
+        || !container.networking.addresses.is_empty()
+        || !container.networking.lans.is_empty()
+    {
         let (spec, own) = (spec.clone(), container.networking.clone());
-        manager
-            .agent
-            .store
-            .look(move |core, _| super::subnets::check_addresses(core, &spec, &own))
-            .await??;
+        let check = move |core: &Core, _| {
+            super::floating::check_ports(core, &spec)?;
+            super::check_lans(core, &spec, (&[], &[]))?;
+            super::subnets::check_addresses(core, &spec, &own)
+        };
+        manager.agent.store.look(check).await??;
     }
     let (name, plain) = ((&*spec.namespace, &*spec.name, false), plain_ports(spec).collect());
     check(manager, name, (container.networking.clone(), plain), spec.confined).await

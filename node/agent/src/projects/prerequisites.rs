@@ -2,7 +2,7 @@
 
 use gossip_core::id::NodeId;
 use gossip_core::object::Kind;
-use gossip_core::spec::{JobSpec, PROJECT_LABEL};
+use gossip_core::spec::{JobSpec, PROJECT_LABEL, reference};
 use starling_api::file::project::ProjectRecord;
 use starling_api::file::resources::{NeededVolume, Prerequisites, ProfileNeeds};
 use starling_api::types::Complaint;
@@ -28,7 +28,7 @@ impl Projects {
         // A missing external volume must fail the request before its neighbours are placed.
         let (external, own): (Vec<_>, Vec<_>) =
             all.volumes.iter().partition(|volume| volume.external);
-        for volume in external.iter().chain(&own) {
+        for volume in external.into_iter().chain(own) {
             self.provide_volume(principal, volume, home).await?;
         }
         for network in all.networks {
@@ -71,9 +71,12 @@ impl Projects {
                 self.objects.put_object(principal, kind, ack, &object, is_own).await?;
             }
         }
-        let mut warnings = Vec::new();
-        for volume in external {
-            if let Err(error) = self.convert_external(principal, volume, project.clone()).await {
+        let (convertible, mut warnings) =
+            self.plan_conversions(principal, &all.volumes, project).await?;
+        for (volume, copies) in convertible {
+            if let Err(error) =
+                self.volumes.convert_to_elastic(principal, &volume.name, copies).await
+            {
                 warnings.push(format!(
                     "the volume {} stays on its node: {}",
                     volume.name,
@@ -84,35 +87,34 @@ impl Projects {
         Ok(warnings)
     }
 
-    /// Gives a plain external volume the project's copies, unless that would restart other jobs.
-    async fn convert_external(
+    /// The plain external volumes that get the project's copies, and a warning for each plain one.
+    pub(super) async fn plan_conversions<'a>(
         &self,
         principal: &Principal,
-        wanted: &NeededVolume,
+        volumes: &'a [NeededVolume],
         project: Option<String>,
-    ) -> Result<(), ServiceError> {
-        let Some(copies) = wanted.replication.and_then(|own| own.copies) else { return Ok(()) };
-        let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
-            .map_err(ServiceError::invalid)?;
-        let is_convertible = move |core: &starling_core::Core, _| {
-            let state = core.state();
-            let active = state.unfinished_jobs().filter(|(job, _)| !core.is_over(job));
-            let mut specs = active.filter_map(|(job, _)| Some(state.spec_of(job)?.1));
-            let is_shared = specs.any(|spec| {
-                spec.namespace == namespace
-                    && spec.project() != project.as_deref()
-                    && spec
-                        .groups
-                        .iter()
-                        .flat_map(|group| group.volumes())
-                        .any(|(own, _)| own == name)
+    ) -> Result<(Vec<(&'a NeededVolume, u8)>, Vec<String>), ServiceError> {
+        let (mut convertible, mut warnings) = (Vec::new(), Vec::new());
+        for volume in volumes.iter().filter(|volume| volume.external) {
+            let Some(copies) = volume.replication.and_then(|own| own.copies) else { continue };
+            let (namespace, name) =
+                starling_api::volumes::parse_name(&principal.qualify(&volume.name))
+                    .map_err(ServiceError::invalid)?;
+            let (shown, project) = (reference(&namespace, &name), project.clone());
+            let look = move |core: &starling_core::Core, _| {
+                let is_plain = core.state().mirror_named(&namespace, &name).is_none();
+                is_plain.then(|| conversion_obstacle(core, (&namespace, &name), project.as_deref()))
+            };
+            let Some(obstacle) = self.agent.store.look(look).await? else { continue };
+            convertible.extend(obstacle.is_none().then_some((volume, copies)));
+            warnings.push(match obstacle {
+                Some(why) => format!("volume {shown} gets no copies, because {why}"),
+                None => format!(
+                    "volume {shown} is converted to a replicated one, which restarts its tasks"
+                ),
             });
-            !is_shared && state.mirror_named(&namespace, &name).is_none() && supports_elastic(core)
-        };
-        if self.agent.store.look(is_convertible).await? {
-            self.volumes.convert_to_elastic(principal, &wanted.name, copies).await?;
         }
-        Ok(())
+        Ok((convertible, warnings))
     }
 
     pub(super) async fn record_profiles(
@@ -199,4 +201,22 @@ impl Projects {
             .then_some(())
             .ok_or(error)
     }
+}
+
+/// A conversion restarts the users of a volume, so it leaves those of other jobs alone.
+fn conversion_obstacle(
+    core: &starling_core::Core,
+    (namespace, name): (&str, &str),
+    project: Option<&str>,
+) -> Option<String> {
+    let active = core.state().unfinished_jobs().filter(|(job, _)| !core.is_over(job));
+    let mut specs = active.filter_map(|(job, _)| Some(core.state().spec_of(job)?.1));
+    let other = specs.find(|spec| {
+        spec.namespace == namespace
+            && spec.project() != project
+            && spec.groups.iter().flat_map(|group| group.volumes()).any(|(own, _)| own == name)
+    });
+    let outdated =
+        || (!supports_elastic(core)).then(|| "some nodes are not upgraded yet".to_owned());
+    other.map(|spec| format!("{} uses it too", spec.reference())).or_else(outdated)
 }

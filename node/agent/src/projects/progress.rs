@@ -11,6 +11,7 @@ use starling_api::file::project::Condition;
 use starling_api::frameworks::inventory::{Instance, Workload};
 use starling_api::text::few;
 use starling_api::types::{Complaint, Launched};
+use starling_core::Core;
 use starling_core::view::{JobState, TaskState};
 use tokio::time::{Instant, timeout};
 
@@ -188,7 +189,13 @@ pub(super) async fn wait(
         {
             return failed(reason);
         }
-        let obstacle = match progress(&job, condition) {
+        let gathers = move |core: &Core, _| core.gathers_volumes(core.state().spec_of(&id)?.1);
+        let progress = progress(&job, condition);
+        let gathers = match progress {
+            Progress::Unplaced(_) => agent.store.look(gathers).await?,
+            _ => None,
+        };
+        let obstacle = match if gathers == Some(true) { Progress::UnderWay } else { progress } {
             Progress::Reached => return Ok(job),
             Progress::Failed(why) => return failed(why),
             Progress::UnderWay => {
@@ -199,7 +206,7 @@ pub(super) async fn wait(
             Progress::Unplaced(why) if moved.elapsed() > PLACED_WITHIN => {
                 Some(format!("no node took it; {why}"))
             }
-            Progress::Unplaced(_) if moved.elapsed() < LOOK_EVERY => None,
+            Progress::Unplaced(_) if moved.elapsed() < LOOK_EVERY || gathers.is_some() => None,
             Progress::Unplaced(why)
                 if agent.store.look(move |core, _| core.awaits_node(&id)).await? =>
             {

@@ -26,6 +26,7 @@ use crate::error::validation::{bad, check};
 use crate::host::dockerd::Start;
 use crate::images::manage;
 use crate::jobs::{grants, take};
+use crate::network::check_lans;
 use crate::objects::projects::changed_before;
 use crate::objects::references::check_references;
 
@@ -204,6 +205,8 @@ impl Projects {
         );
         let volumes =
             Arc::new(self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items);
+        let orphans = deployed.iter().filter(|job| request.orphans.contains(&job.service));
+        let orphans = Vec::from_iter(orphans.map(|job| job.spec.reference()));
         let mut warnings = Vec::new();
         for (name, service) in &mut request.services {
             let ServiceRequest { spec, replace, .. } = service;
@@ -229,14 +232,13 @@ impl Projects {
                 grants::settle(&self.agent, principal, old.as_ref().map(|old| old.view.id), spec)
                     .await?,
             );
-            let (own, spec, volumes) = (spec.clone(), spec.clone(), Arc::clone(&volumes));
-            self.agent
-                .store
-                .look(move |core, now| preflight::check_global(core, now.moment, &own))
-                .await??;
+            let (spec, volumes) = (spec.clone(), Arc::clone(&volumes));
+            let (networks, orphans) = (request.prerequisites.networks.clone(), orphans.clone());
             self.agent
                 .store
                 .read(move |reader| {
+                    check_lans(reader.core, &spec, (&networks, &orphans))?;
+                    preflight::check_global(reader.core, reader.now.moment, &spec)?;
                     preflight::check_name(reader, &spec)?;
                     preflight::check_nodes(reader.core, &spec)?;
                     preflight::check_volumes(reader.core, &spec, old.as_ref(), &volumes)

@@ -93,6 +93,11 @@ impl Core {
             .any(|(job, _, group)| job_status::lacks_copies(self.view(), &job, &group.name))
     }
 
+    /// Whether a job's replicated volumes are on their way to one node, and if so, whether data is copied.
+    pub fn gathers_volumes(&self, spec: &JobSpec) -> Option<bool> {
+        mirrors::gathering(&self.cluster, spec)
+    }
+
     /// Why the jobs of a replicated volume could not run on a node.
     pub fn mirror_obstacle(&self, mirror: &Mirror, node: &NodeId) -> Option<String> {
         let is_closed = self.cluster.is_lost(node) || self.cluster.declines(node);

@@ -72,6 +72,13 @@ impl Route {
         wire.ask(NLM_F_CREATE | NLM_F_REPLACE, RouteNetlinkMessage::NewRoute(self.message()))
     }
 
+    /// The same, in another routing table.
+    pub(in crate::net) fn put_in(self, wire: &mut Wire, table: u32) -> Result<(), WireError> {
+        let mut message = self.message();
+        message.attributes.push(RouteAttribute::Table(table));
+        wire.ask(NLM_F_CREATE | NLM_F_REPLACE, RouteNetlinkMessage::NewRoute(message))
+    }
+
     pub(super) fn remove(self, wire: &mut Wire) -> Result<(), WireError> {
         let route = Self { mtu: None, source: None, ..self };
         match wire.ask(0, RouteNetlinkMessage::DelRoute(route.message())) {

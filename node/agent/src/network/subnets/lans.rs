@@ -13,6 +13,7 @@ use gossip_core::container::{Lan, LanEndpoint, Networking};
 use gossip_core::overlay::NetworkSettings;
 use gossip_core::spec::{JobSpec, Program};
 use runtime::TaskId;
+use starling_api::network::CreateNetwork;
 use starling_api::types::Complaint;
 use starling_core::Core;
 use starling_core::problems::Condition;
@@ -65,16 +66,22 @@ struct Others {
     stopped: BTreeSet<Ipv4Addr>,
     /// Those of the job's own predecessors.
     earlier: Vec<Ipv4Addr>,
+    /// Each address with its job, also a removed one.
+    stored: BTreeSet<(Ipv4Addr, String)>,
 }
 
 impl Others {
     fn of(core: &Core, spec: &JobSpec) -> Self {
         let (state, mut all) = (core.state(), Self::default());
-        let mut jobs = Vec::from_iter(state.jobs().filter(|(_, intent)| !intent.removed));
+        let mut jobs = Vec::from_iter(state.jobs());
         jobs.sort_by_key(|(_, intent)| std::cmp::Reverse(intent.submitted));
         for (job, intent) in jobs {
             let Some((_, other)) = state.spec_of(job) else { continue };
             for own in endpoints(other) {
+                all.stored.insert((own.address, other.reference()));
+                if intent.removed {
+                    continue;
+                }
                 if other.reference() == spec.reference() || spec.duplicates_service(other) {
                     all.earlier.push(own.address);
                 } else if intent.is_live() && !core.is_over(job) {
@@ -97,7 +104,61 @@ impl Others {
     }
 }
 
-/// Sets what the job's containers have on their macvlan networks, and returns notices.
+/// A container's macvlan networks, among the stored and the `planned` ones.
+fn lans_of(
+    core: &Core,
+    namespace: &str,
+    own: &Networking,
+    planned: &[CreateNetwork],
+) -> Vec<(String, Lan)> {
+    let find = |name: &String| {
+        let wanted = Networking::network(name, namespace);
+        let new = planned.iter().find(|new| Networking::network(&new.name, namespace) == wanted);
+        let lan = new.map_or_else(|| lan_of(core, name, namespace), |new| new.lan.clone())?;
+        Some((name.clone(), lan))
+    };
+    own.networks.iter().filter_map(find).collect()
+}
+
+/// Refuses what a job asks of its macvlan networks and cannot have. The `leaving` jobs give up theirs.
+pub(crate) fn check(
+    core: &Core,
+    spec: &JobSpec,
+    (planned, leaving): (&[CreateNetwork], &[String]),
+) -> Result<(), ServiceError> {
+    for (group, own) in spec.groups.iter().filter_map(|group| Some((group, group.networking()?))) {
+        for (name, lan) in lans_of(core, &spec.namespace, own, planned) {
+            if spec.global || group.count > 1 {
+                let message =
+                    format!("{} has several replicas, but one address on {name}", spec.reference());
+                let complaint = Complaint::new("bad_address", message);
+                return Err(ServiceError::conflict(
+                    complaint.hint("define a service for each address"),
+                ));
+            }
+            let mut others = Others::of(core, spec);
+            others.active.retain(|_, holder| !leaving.contains(holder));
+            others.macs.retain(|_, holder| !leaving.contains(holder));
+            let chosen = own.lans.get(&name).map(|chosen| chosen.address);
+            let Some(address) = own.addresses.get(&name).copied().or(chosen) else { continue };
+            let mac = lan.endpoint(address, own.macs.get(&name).copied()).mac;
+            let why = match (others.active.get(&address), others.macs.get(&mac.octets())) {
+                _ if address == lan.gateway => "it is the gateway".to_owned(),
+                _ if !lan.allows(address) => {
+                    format!("it is outside {}, or reserved there", lan.subnet)
+                }
+                (Some(holder), _) => format!("{holder} has it"),
+                (_, Some(holder)) => format!("{holder} has its MAC address {mac}"),
+                (None, None) => continue,
+            };
+            let hint = "choose an unused one, outside the LAN's DHCP range";
+            return Err(bad_address(spec, address, &why).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// Sets what the job's containers have on their macvlan networks, and returns notices. Call [`check`] next.
 pub(crate) async fn settle(
     manager: &NetworkManager,
     spec: &mut JobSpec,
@@ -106,23 +167,14 @@ pub(crate) async fn settle(
     for at in 0..spec.groups.len() {
         let mut lans = BTreeMap::new();
         if let Some(own) = spec.groups[at].networking().filter(|own| !own.networks.is_empty()) {
-            let (names, namespace) = (own.networks.clone(), spec.namespace.clone());
-            let find = move |core: &Core, _| {
-                let found = |name: String| Some((lan_of(core, &name, &namespace)?, name));
-                Vec::from_iter(names.into_iter().filter_map(found))
-            };
-            for (lan, name) in manager.agent.store.look(find).await? {
-                if spec.global || spec.groups[at].count > 1 {
-                    let message = format!(
-                        "{} has several replicas, but one address on {name}",
-                        spec.reference()
-                    );
-                    let complaint = Complaint::new("bad_address", message);
-                    return Err(ServiceError::conflict(
-                        complaint.hint("define a service for each address"),
-                    ));
-                }
-                let endpoint = choose(manager, (spec, own), &name, &lan).await?;
+            let (copy, namespace) = (own.clone(), spec.namespace.clone());
+            let find = move |core: &Core, _| lans_of(core, &namespace, &copy, &[]);
+            for (name, lan) in manager.agent.store.look(find).await? {
+                let address = match own.addresses.get(&name) {
+                    Some(fixed) => *fixed,
+                    None => choose(manager, (spec, own), &name, &lan).await?,
+                };
+                let endpoint = lan.endpoint(address, own.macs.get(&name).copied());
                 lans.insert(name, endpoint);
             }
             let unused = own.macs.keys().filter(|name| !lans.contains_key(*name));
@@ -130,52 +182,40 @@ pub(crate) async fn settle(
                 format!("the MAC address has no effect on {name}, which is not a macvlan network")
             }));
         }
-        for (position, task) in spec.groups[at].tasks.iter_mut().enumerate() {
+        for task in &mut spec.groups[at].tasks {
             let Program::Container(own) = &mut task.run else { continue };
-            own.networking.lans = if position == 0 { lans.clone() } else { BTreeMap::new() };
+            own.networking.lans = std::mem::take(&mut lans);
         }
     }
     Ok(notices)
 }
 
+/// The job's earlier address, or else the first one that nobody has.
 async fn choose(
     manager: &NetworkManager,
     (spec, own): (&JobSpec, &Networking),
     name: &str,
     lan: &Lan,
-) -> Result<LanEndpoint, ServiceError> {
+) -> Result<Ipv4Addr, ServiceError> {
     let copy = spec.clone();
     let others = manager.agent.store.look(move |core, _| Others::of(core, &copy)).await?;
-    let is_usable =
-        |address: &Ipv4Addr| lan.allows(*address) && !others.active.contains_key(address);
+    let usable = || lan.pool().filter(|address| !others.active.contains_key(address));
     let given = own.lans.get(name).map(|before| before.address);
-    let mut kept = others.earlier.iter().copied().chain(given).filter(is_usable);
-    let address = match own
-        .addresses
-        .get(name)
-        .copied()
-        .or_else(|| kept.find(|own| lan.pool().any(|free| free == *own)))
+    let mut earlier = others.earlier.iter().copied().chain(given);
+    if let Some(address) = earlier.find(|own| lan.allows(*own) && usable().any(|free| free == *own))
     {
-        Some(address) => address,
-        None => {
-            let free = lan.pool().filter(|own| is_usable(own) && !others.stopped.contains(own));
-            let free = Vec::from_iter(free.take(PROBED_MAX));
-            first_unanswered(manager, &spec.reference(), &free).await?.ok_or_else(|| {
-                let message =
-                    format!("no free address was found on {name} for {}", spec.reference());
-                let hint = "give it a fixed address, or the network a range outside that of DHCP";
-                ServiceError::conflict(Complaint::new("bad_address", message).hint(hint))
-            })?
-        }
-    };
-    let endpoint = lan.endpoint(address, own.macs.get(name).copied());
-    let why = match (others.active.get(&address), others.macs.get(&endpoint.mac.octets())) {
-        _ if !lan.allows(address) => format!("it is outside {}, or reserved there", lan.subnet),
-        (Some(holder), _) => format!("{holder} has it"),
-        (_, Some(holder)) => format!("{holder} has its MAC address {}", endpoint.mac),
-        (None, None) => return Ok(endpoint),
-    };
-    Err(bad_address(spec, address, &why).hint("choose an unused one, outside the LAN's DHCP range"))
+        return Ok(address);
+    }
+    locked(&manager.hub.lans.reserved)
+        .retain(|address, (job, _)| !others.stored.contains(&(*address, job.clone())));
+    let unused = usable().filter(|address| !others.stopped.contains(address));
+    let free = unused.chain(usable().filter(|address| others.stopped.contains(address)));
+    let free = Vec::from_iter(free.take(PROBED_MAX));
+    first_unanswered(manager, &spec.reference(), &free).await?.ok_or_else(|| {
+        let message = format!("no free address was found on {name} for {}", spec.reference());
+        let hint = "give it a fixed address, or the network a range outside that of DHCP";
+        ServiceError::conflict(Complaint::new("bad_address", message).hint(hint))
+    })
 }
 
 async fn first_unanswered(

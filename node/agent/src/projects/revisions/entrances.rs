@@ -66,6 +66,7 @@ pub(in crate::projects) async fn check(
         let Program::Container(own) = &mut task.run else { continue };
         // Their subnets may not exist yet.
         own.networking.addresses.clear();
+        own.networking.lans.clear();
     }
     crate::network::check_conflicts(&projects.network, &wanted).await?;
     check_ports(projects, replaced, spec).await

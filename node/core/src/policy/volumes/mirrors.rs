@@ -1,11 +1,13 @@
 //! Where the copies and votes of a replicated volume should be. Its tasks run on its primary.
 //!
-//! Volumes that are used together follow the one with the lowest id.
+//! Volumes that are used together follow the one with the lowest id, and elastic ones the oldest. The
+//! elastic volumes of a project count as used together, so that a service can gain one without a move.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use gossip_core::fact::{Claim, Lack};
+use gossip_core::container::ProjectVolume;
+use gossip_core::fact::Claim;
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::mirror::{Mirror, MirrorCopy, cushion_bytes, disk_bytes};
 use gossip_core::rendezvous;
@@ -150,13 +152,51 @@ pub(crate) fn all_users<'a>(
     groups.filter(|(_, _, group)| copies::names(group, &mirror.name))
 }
 
+/// Those that the services of this job's project use and can move with.
+fn elastic_volumes<'a>(cluster: &'a Cluster, member: &JobSpec) -> Vec<&'a Mirror> {
+    let elastic = cluster.state().mirrors().filter(|own| own.replication.is_elastic);
+    let mut all = Vec::from_iter(elastic.filter(|own| own.namespace == member.namespace));
+    let is_of_project = |own: &&Mirror| own.name.ends_with(ProjectVolume::SUFFIX);
+    if member.project().is_none() || all.iter().all(is_of_project) {
+        return Vec::new();
+    }
+    let services = cluster.state().services().map(|(_, spec)| spec);
+    let own = services
+        .filter(|spec| spec.namespace == member.namespace && spec.project() == member.project());
+    let groups = Vec::from_iter(
+        own.flat_map(|spec| &spec.groups).filter(|group| group.pinned_node().is_none()),
+    );
+    all.retain(|mirror| groups.iter().any(|group| copies::names(group, &mirror.name)));
+    all
+}
+
+/// Whether a job's replicated volumes are on their way to one node, and if so, whether data is copied.
+pub(crate) fn gathering(cluster: &Cluster, spec: &JobSpec) -> Option<bool> {
+    let names = spec.groups.iter().flat_map(GroupSpec::volumes);
+    let volumes =
+        Vec::from_iter(names.map(|(name, _)| Volume::find(cluster, &spec.namespace, name)));
+    let leading = Vec::from_iter(volumes.iter().filter_map(Volume::leading));
+    let is_apart =
+        leading.iter().any(|own| own.holder != leading[0].holder || !own.copy.is_usable());
+    let is_working =
+        leading.iter().all(|own| own.copy.error.is_none() && !cluster.is_lost(&own.holder));
+    let mut reports = leading.iter().filter_map(|own| own.copy.mirror.as_deref());
+    (leading.len() > 1 && is_apart && is_working).then(|| {
+        reports.any(|own| {
+            own.holders
+                .iter()
+                .any(|node| own.connected.contains(node) && !own.in_sync.contains(node))
+        })
+    })
+}
+
 /// The jobs and volumes that must be on the same node as a replicated volume.
 pub(crate) struct Companions<'a> {
     cluster: &'a Cluster,
     users: Vec<User<'a>>,
     /// The volumes that are not replicated, with their nodes.
     plain: Vec<(&'a str, NodeId)>,
-    /// In the order of their ids.
+    /// The one that the others follow comes first.
     mirrors: Vec<&'a Mirror>,
 }
 
@@ -166,6 +206,7 @@ impl<'a> Companions<'a> {
             Self { cluster, users: Vec::new(), plain: Vec::new(), mirrors: Vec::new() },
             vec![mirror],
         );
+        let mut projects = BTreeSet::new();
         while let Some(next) = open.pop() {
             if all.mirrors.contains(&next) {
                 continue;
@@ -179,6 +220,9 @@ impl<'a> Companions<'a> {
                     continue;
                 }
                 all.users.push((job, spec, group));
+                if next.replication.is_elastic && projects.insert(spec.project()) {
+                    open.extend(elastic_volumes(cluster, spec));
+                }
                 let slot = SlotId { job, group: group.name.clone(), index: 1 };
                 for volume in Volume::of_slot(cluster, spec, &slot) {
                     match volume.mirror {
@@ -191,12 +235,23 @@ impl<'a> Companions<'a> {
                 }
             }
         }
-        all.mirrors.sort_by_key(|mirror| mirror.id);
+        all.mirrors.sort_by_key(|own| (own.replication.is_elastic.then_some(own.created), own.id));
         all
     }
 
     /// Why the jobs could not run there.
     pub(crate) fn obstacle(&self, view: View<'_>, node: &NodeId) -> Option<String> {
+        let unmet = self.cluster.state().node(node).map(|card| &*card.unmet);
+        self.obstacle_with(view, node, unmet.unwrap_or_default())
+    }
+
+    /// The same, if the node has these unmet needs.
+    pub(crate) fn obstacle_with(
+        &self,
+        view: View<'_>,
+        node: &NodeId,
+        unmet: &[UnmetNeed],
+    ) -> Option<String> {
         if let Some((name, _)) = self.plain.iter().find(|(_, home)| home != node) {
             return Some(format!(
                 "it is used together with volume {name}, which is not replicated"
@@ -217,7 +272,10 @@ impl<'a> Companions<'a> {
             ));
         }
         let card = self.cluster.state().node(node)?;
-        if let Some((spec, lack)) = self.lack(&card.unmet) {
+        let mut users = self.users.iter();
+        if let Some((spec, lack)) =
+            users.find_map(|(_, spec, group)| Some((spec, group.lack_among(unmet)?)))
+        {
             return Some(format!(
                 "{} cannot start on {}: {}",
                 spec.reference(),
@@ -232,11 +290,6 @@ impl<'a> Companions<'a> {
             spec.reference(),
             card.name
         ))
-    }
-
-    /// The first job that would fail to start on a node with these unmet needs.
-    pub(crate) fn lack<'u>(&self, unmet: &'u [UnmetNeed]) -> Option<(&'a JobSpec, &'u Lack)> {
-        self.users.iter().find_map(|(_, spec, group)| Some((*spec, group.lack_among(unmet)?)))
     }
 
     /// Whether a node has free capacity for the replicas of the services that it does not run yet.

@@ -32,11 +32,11 @@ impl Loss<'_> {
                 let in_sync = self.check_quorum(&volume)?;
                 // A new primary passes the volume on only to a node that can run all its users.
                 let companions = Companions::of(cluster, mirror);
-                let may_get = |node: &NodeId| {
-                    mirrors::accepts_copy(cluster, node, mirror)
-                        && companions.obstacle(self.view, node).is_none()
-                        && companions.lack(self.unmet(node)).is_none()
+                let is_able = |node: &NodeId| {
+                    companions.obstacle_with(self.view, node, self.unmet(node)).is_none()
                 };
+                let may_get =
+                    |node: &NodeId| mirrors::accepts_copy(cluster, node, mirror) && is_able(node);
                 let shares_it = |other: &Task<'_>| {
                     other.spec.namespace == mirror.namespace
                         && copies::names(other.group, &mirror.name)
@@ -50,12 +50,7 @@ impl Loss<'_> {
                     )
                 });
                 nodes.sort_by_cached_key(|node| {
-                    (
-                        companions.obstacle(self.view, node).is_some(),
-                        companions.lack(self.unmet(node)).is_some(),
-                        !companions.fit(self.view, node),
-                        !in_sync.contains(node),
-                    )
+                    (!is_able(node), !companions.fit(self.view, node), !in_sync.contains(node))
                 });
             } else if task
                 .group
@@ -150,7 +145,12 @@ impl Loss<'_> {
                 .iter()
                 .find(|node| cluster.is_lost(node))
                 .map(|node| cluster.node_name(node));
-            let fix = lost.map_or(self.add_voter().to_owned(), |lost| {
+            let otherwise = if self.voters_left() > 1 {
+                "wait for its copies to connect"
+            } else {
+                self.add_voter()
+            };
+            let fix = lost.map_or(otherwise.to_owned(), |lost| {
                 format!("start {lost}, or run `starling node rm {lost}` and keep three nodes")
             });
             Obstacle::new(format!("volume {name} would have no majority"), fix)

@@ -52,6 +52,12 @@ fn job_lines(job: &JobImpact) -> Vec<(&'static str, String)> {
     let [to, reason, fix] =
         [&job.to, &job.reason, &job.fix].map(|text| text.as_deref().unwrap_or_default());
     match job.outcome {
+        Outcome::Moves if job.reason.is_some() => {
+            vec![
+                ("moves", format!("{name}, for example to {to}, but {reason}")),
+                ("", format!("fix: {fix}")),
+            ]
+        }
         Outcome::Moves => vec![("moves", format!("{name}, for example to {to}"))],
         Outcome::Continues => vec![("continues", format!("{name}, with fewer replicas: {reason}"))],
         Outcome::Stops => vec![("stops", format!("{name}: {reason}")), ("", format!("fix: {fix}"))],

@@ -39,13 +39,8 @@ pub(crate) async fn warn_of_conversions(
     for volume in existing.items {
         let name = format!("{}/{}", volume.namespace, volume.name);
         let old = volume.replication.as_ref().map(|replication| replication.settings);
-        let effect = |own: &NeededVolume| match (own.replication?, own.external) {
-            (wanted, false) => wanted.effect_on(old),
-            (_, true) => old.is_none().then(|| {
-                "is converted to a replicated one, unless jobs outside the project use it"
-                    .to_owned()
-            }),
-        };
+        // Only the agent knows what becomes of an external volume.
+        let effect = |own: &NeededVolume| own.replication.filter(|_| !own.external)?.effect_on(old);
         if let Some(effect) = needed.iter().find(|own| own.name == name).and_then(effect) {
             out.warn(&format!("warning: volume {} {effect}", volume.reference()));
         }
