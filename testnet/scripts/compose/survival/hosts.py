@@ -5,6 +5,7 @@ from pathlib import Path
 from ...cluster import DOCKER_LISTEN, Setup
 from ...common import expect, run
 from ...common.hosts import Host
+from .model import SYSTEM_DIRECTORIES
 
 # The argument is the cluster's scratch directory. Writes to /etc and /usr stay in memory.
 PRIVATE_ROOT = """
@@ -35,6 +36,7 @@ class PrivateHost(Host):
         run(*self.prefix, "sh", "-ec", PRIVATE_ROOT, "sh", self.directory.parent)
         root = run(*self.prefix, "stat", "--file-system", "--format=%T", "/").stdout.strip()
         expect(f"the root file system of {self.name}", root, "tmpfs")
+        run(*self.prefix, "mkdir", "-p", *SYSTEM_DIRECTORIES)
 
 
 def _mount(scratch: Path) -> None:

@@ -12,6 +12,9 @@ from .known import declared_volumes
 
 # The test hosts share these with this machine.
 KERNEL_PATHS = ("/dev", "/proc", "/sys")
+# Each host has its own, and a service needs no data from them.
+SYSTEM_DIRECTORIES = ("/lib/modules", "/run/dbus", "/run/udev")
+SYSTEM_PATHS = (*KERNEL_PATHS, *SYSTEM_DIRECTORIES, "/usr/lib/modules", "/var/run/dbus")
 BATCH_PROJECTS = 4
 BATCH_SERVICES = 30
 
@@ -31,12 +34,17 @@ class Service:
     config: Json
     # Whether it is expected to finish, as a migration does.
     one_shot: bool
-    # The mounts that hold files: no sockets, kernel paths or tmpfs.
+    # The mounts that hold files: no sockets, system paths or tmpfs.
     mounts: Sequence[Mount]
 
     @property
     def replicas(self) -> int:
         return int(self.config.get("deploy", {}).get("replicas", self.config.get("scale", 1)))
+
+    def names_host(self, address: str) -> bool:
+        """Whether `extra_hosts` points to the service's first host, which has this address."""
+        entries = self.config.get("extra_hosts", [])
+        return any(entry.partition("=")[2] in ("host-gateway", address) for entry in entries)
 
 
 class Definition:
@@ -94,7 +102,7 @@ class Definition:
                 yield Mount(target, writable)
             elif mount["type"] == "bind":
                 source = self.relative(mount["source"])
-                if source.suffix != ".sock" and not any(map(source.is_relative_to, KERNEL_PATHS)):
+                if source.suffix != ".sock" and not any(map(source.is_relative_to, SYSTEM_PATHS)):
                     yield Mount(target, writable, source)
         for target in map(Path, declared_volumes(image)):
             if target not in covered:

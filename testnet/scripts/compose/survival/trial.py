@@ -3,6 +3,7 @@
 import shlex
 import time
 from collections.abc import Sequence
+from functools import partial
 
 from ...cluster import Cluster
 from ...common import Failure, expect, wait_until
@@ -37,6 +38,8 @@ class Trial:
         self.predicted: set[str] = set()
         self.stopped: set[str] = set()
         self.markers = 0
+        # How many services have a replica on the host that is lost.
+        self.at_home = 0
         # Why the trial has no result.
         self.error = ""
         # What did not return.
@@ -64,6 +67,8 @@ class Trial:
             return True
 
         wait_until("the services to run", started, START_SECONDS)
+        self._bring_volumes_home()
+        wait_until("the services to run", started, START_SECONDS)
         tasks = self._running(self.home)
         for service in self.services:
             for task in tasks[service.name]:
@@ -71,6 +76,10 @@ class Trial:
                 unreadable = _call(self.home, task, [*marks, *self._checks(service)])
                 expect(f"files that {service.name} lacks before the loss", unreadable, [])
                 self.markers += len(marks)
+        self.at_home = sum(
+            any(task["node_name"] == self.home.name for task in tasks[service.name])
+            for service in self.services
+        )
 
     def record_verdict(self) -> None:
         def settled() -> tuple[Json, set[str]]:
@@ -103,6 +112,9 @@ class Trial:
             time.sleep(0.5)
         self.seconds = time.monotonic() - lost_at
         for service in self.services:
+            # A stand-in calls nothing, so it would not notice.
+            if service.names_host(self.home.address):
+                self.losses.append(f"{service.name} lost the programs of its host")
             for task in tasks[service.name]:
                 if lost := _call(self.observer, task, self._checks(service)):
                     self.losses.append(f"{service.name} lost the data in {', '.join(lost)}")
@@ -110,7 +122,7 @@ class Trial:
     def describe(self) -> str:
         if self.error:
             return f"ERROR    {self.project.title}: {self.error}"
-        size = f"services: {len(self.services)}, markers: {self.markers}"
+        size = f"services: {len(self.services)}, on the lost host: {self.at_home}, markers: {self.markers}"
         lines = [
             f"{'agree' if self.agrees else 'DISAGREE':9}{self.project.title} ({size})",
             f"verdict: {self.verdict['text']}",
@@ -120,6 +132,17 @@ class Trial:
         if wrong := sorted(self.predicted ^ self.stopped):
             lines.append(f"`node impact` was wrong about {', '.join(wrong)}")
         return "\n         ".join(lines)
+
+    def _bring_volumes_home(self) -> None:
+        """A new primary goes to the least loaded node, where the loss would not affect it."""
+        cluster = self.checkout.cluster
+        volumes = self.project.resources("volume")
+        external = [volume["name"] for _, volume in volumes if volume.get("external")]
+        for name in (f"{self.project.name}.starling", *external):
+            if cluster.volumes().get(name, {}).get("replication"):
+                # It is refused while the volume follows another one that a service also mounts.
+                move = partial(self.home.cli, "volume", "move", name, self.home.name, timeout=240)
+                wait_until(f"the move of {name}", move, START_SECONDS)
 
     def _checks(self, service: Service) -> list[tuple[str, str, str]]:
         seeds = [(str(path), SEED) for path in map(self.checkout.seed, service.mounts) if path]
