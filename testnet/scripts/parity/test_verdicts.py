@@ -38,7 +38,7 @@ class Case:
         return False
 
 
-def draw_cases(cluster, home, standbys, rng):
+def draw_cases(cluster, number, home, standbys, rng):
     """Each round has a precondition that is broken on both standbys, on each alone, and on none."""
     subsets = [standbys, standbys[:1], standbys[1:], []]
     subsets += rng.choices(subsets[:-1], k=len(PRECONDITIONS) - len(subsets))
@@ -46,7 +46,8 @@ def draw_cases(cluster, home, standbys, rng):
     return [
         Case(
             precondition,
-            new_project(cluster, precondition.name, home),
+            # A project keeps its first home, so each round has its own.
+            new_project(cluster, f"{precondition.name}-{number}", home),
             lacking,
             precondition.can_break_later and rng.random() < 0.5,
         )
@@ -54,10 +55,9 @@ def draw_cases(cluster, home, standbys, rng):
     ]
 
 
-def start(cluster, home, case):
+def start(home, case):
     case.precondition.define(case.project)
     case.project.up("--copies=2")
-    project_volume(cluster, case.project).wait_healthy(home)
     wait_until(f"{case.project.name} to serve", lambda: case.is_served_by(home), TIMEOUT)
 
 
@@ -69,13 +69,19 @@ def promised(observer, home, cases):
     survivors = {name for name, verdict in verdicts.items() if verdict["survives"]}
     moving = {job["project"] for job in impact["jobs"] if job["outcome"] == "moves"}
     expect(f"projects that move, with {verdicts}", moving, survivors)
-    print(*(f"{name} {verdict['text']}" for name, verdict in verdicts.items()), sep="\n")
     return survivors
 
 
-def run_round(cluster, rng):
+def wait_for_new_primary(volume, standbys):
+    def is_primary(host):
+        return volume.states(host).get(host.name) == "primary"
+
+    wait_until(f"the failover of {volume.name}", lambda: any(map(is_primary, standbys)), TIMEOUT)
+
+
+def run_round(cluster, number, rng):
     home, *standbys = rng.sample(cluster.hosts, len(cluster.hosts))
-    cases = draw_cases(cluster, home, standbys, rng)
+    cases = draw_cases(cluster, number, home, standbys, rng)
     print(f"the home is {home.name}", *cases, sep="\n")
 
     def serving():
@@ -92,26 +98,17 @@ def run_round(cluster, rng):
             faults.enter_context(changed(host, join_side_lan(host), LEAVE_SIDE_LAN))
         break_preconditions(later=False)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda case: start(cluster, home, case), cases))
+            list(pool.map(lambda case: start(home, case), cases))
         break_preconditions(later=True)
 
-        survivors = wait_until("the verdicts", lambda: promised(standbys[0], home, cases), TIMEOUT)
+        # One able standby is enough, because the other passes the volume on.
+        survivors = {case.project.name for case in cases if len(case.lacking) < len(standbys)}
+        eventually("the verdicts", lambda: promised(standbys[0], home, cases), survivors)
         home.power_off()
 
-        for case in cases:
-            # A new replica avoids a node that already has an obstacle.
-            if len(case.lacking) < (1 if case.breaks_later else 2):
-                assert case.project.name in survivors, str(case)
         eventually("the projects that serve", serving, survivors)
         for case in cases:
-            volume = project_volume(cluster, case.project)
-            wait_until(
-                f"the failover of {volume.name}",
-                lambda volume=volume: any(
-                    volume.states(host).get(host.name) == "primary" for host in standbys
-                ),
-                TIMEOUT,
-            )
+            wait_for_new_primary(project_volume(cluster, case.project), standbys)
         stays("the projects that serve", serving, survivors, DOWN_SECONDS)
 
 
@@ -139,4 +136,4 @@ def test_verdicts_agree_with_the_loss(cluster, seed, size):
     for number in range(size):
         if number:
             SETUP.reset(cluster)
-        run_round(cluster, rng)
+        run_round(cluster, number, rng)
