@@ -52,7 +52,7 @@ use self::directory::Directory;
 pub(crate) use self::launch::provide;
 
 pub(crate) use self::subnets::check_addresses;
-pub(crate) use self::subnets::lans::{check as check_lans, settle as settle_lans};
+pub(crate) use self::subnets::lans::{check as check_lans, is_on_lan, settle as settle_lans};
 pub(crate) use self::withdrawal::{Leaving, withdraw};
 use crate::agent::Agent;
 use crate::error::Gone;

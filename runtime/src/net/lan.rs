@@ -38,7 +38,7 @@ pub enum LanError {
     Taken(Ipv4Addr, Mac),
     /// Its predecessor has not given the address up yet.
     #[error(
-        "an earlier container still has the address {0}; `starling status` names an unreachable node"
+        "another container still has the address {0}; see `starling network services` and `starling status`"
     )]
     Lingers(Ipv4Addr),
     /// ARP cannot be sent.

@@ -29,7 +29,7 @@ REQUIREMENTS = [
     "urllib3==2.8.1",
     "websocket-client==1.9.2",
 ]
-# The newest version that Debian 12's dockerd serves.
+# The version with which required.txt was made.
 API_VERSION = "1.41"
 MIRROR = "127.0.0.1:5000"
 # What the tests expect of Alpine beyond busybox.

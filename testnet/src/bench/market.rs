@@ -107,7 +107,7 @@ pub(crate) fn run(options: &Options) -> io::Result<Measured> {
 
 fn of_agents(options: &Options, rounds: u32) -> io::Result<Vec<Figure>> {
     if options.install_peers {
-        peers::install(&[&slurm::PACKAGES[..], &swarm::PACKAGES, &python::PACKAGES].concat())?;
+        peers::install(&[&slurm::PACKAGES[..], &python::PACKAGES].concat())?;
         python::install(&options.python)?;
     }
     let place = Place::make("market")?;

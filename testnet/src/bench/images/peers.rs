@@ -15,7 +15,7 @@ use crate::bench::peers::installed;
 use crate::bench::run_to_end;
 
 /// Their packages.
-pub(crate) const PACKAGES: [&str; 4] = ["podman", "docker-registry", "docker.io", "crun"];
+pub(crate) const PACKAGES: [&str; 3] = ["podman", "docker-registry", "crun"];
 
 /// How long a server may take to answer.
 const UP_WITHIN: Duration = Duration::from_secs(20);
@@ -117,27 +117,42 @@ impl Drop for Registry {
     }
 }
 
+/// Unpacks Debian 13's Docker if needed, and returns the directory of its programs.
+fn docker_programs() -> io::Result<PathBuf> {
+    let mut command = Command::new("python3");
+    command
+        .args(["-B", "-m", "scripts.common.docker"])
+        .env("PYTHONPATH", env!("CARGO_MANIFEST_DIR"));
+    let output = command.stderr(Stdio::inherit()).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let directory = text.lines().last().filter(|_| output.status.success());
+    directory.map(PathBuf::from).ok_or_else(|| io::Error::other("cannot install Docker"))
+}
+
 /// Docker's engine, with its state in our directory and no network.
 #[derive(Debug)]
 pub(crate) struct Docker {
     child: Child,
+    programs: PathBuf,
     socket: String,
 }
 
 impl Docker {
     pub(crate) fn start(dir: &Path) -> io::Result<Self> {
-        installed("dockerd").and(installed("docker"))?;
+        let programs = docker_programs()?;
         let dir = dir.join("docker");
         fs::create_dir_all(&dir)?;
         let socket = format!("unix://{}", dir.join("docker.sock").display());
         let log = fs::File::create(dir.join("log"))?;
-        let mut command = confined(Path::new("dockerd"));
+        let mut command = confined(&programs.join("dockerd"));
+        let path = std::env::var("PATH").unwrap_or_default();
+        command.env("PATH", format!("{}:{path}", programs.display()));
         command.arg("-H").arg(&socket).arg("--data-root").arg(dir.join("data"));
         command.arg("--exec-root").arg(dir.join("exec"));
         command.arg("--pidfile").arg(dir.join("pid"));
         command.args(["--bridge=none", "--iptables=false", "--ip6tables=false"]);
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-        let docker = Self { child, socket };
+        let docker = Self { child, programs, socket };
         wait("dockerd", || run_to_end(&mut docker.command(&["version"])).is_ok())?;
         Ok(docker)
     }
@@ -149,7 +164,7 @@ impl Docker {
 
     /// `docker WORDS…`.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new("docker");
+        let mut command = Command::new(self.programs.join("docker"));
         command.args(["-H", &self.socket]).args(words).stdin(Stdio::null());
         command
     }

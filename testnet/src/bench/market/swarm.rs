@@ -13,8 +13,6 @@ use super::{timed, until};
 use crate::bench::images::Docker;
 use crate::bench::run_to_end;
 
-pub(super) const PACKAGES: [&str; 1] = ["docker.io"];
-
 /// A thirtieth of what one task takes.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 

@@ -166,8 +166,8 @@ pub enum BadSpec {
     /// Two copies at once of what has one place, or must be single.
     #[error(
         "update: start-first runs the old and new replica at once on different nodes; use \
-         stop-first for a job that has a volume, shares a network, is global, or has on-loss wait \
-         or never-twice"
+         stop-first for a job that has a volume or a LAN address, shares a network, is global, or \
+         has on-loss wait or never-twice"
     )]
     StartsFirst,
     /// A choice between two copies, of which there are never two.

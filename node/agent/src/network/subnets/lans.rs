@@ -120,6 +120,11 @@ fn lans_of(
     own.networks.iter().filter_map(find).collect()
 }
 
+pub(crate) fn is_on_lan(core: &Core, spec: &JobSpec) -> bool {
+    let mut all = spec.groups.iter().filter_map(|group| group.networking());
+    all.any(|own| !own.lans.is_empty() || !lans_of(core, &spec.namespace, own, &[]).is_empty())
+}
+
 /// Refuses what a job asks of its macvlan networks and cannot have. The `leaving` jobs give up theirs.
 pub(crate) fn check(
     core: &Core,
@@ -246,6 +251,16 @@ fn own_tasks(core: &Core) -> Vec<(TaskId, String, bool)> {
     all.collect()
 }
 
+/// Both sides of a partition may have given one address to a job.
+fn shared_address(core: &Core, job: &str) -> Option<String> {
+    let (_, spec) = core.state().services().find(|(_, spec)| spec.reference() == job)?;
+    let others = Others::of(core, spec);
+    let other = endpoints(spec).find_map(|own| others.active.get(&own.address))?;
+    Some(format!(
+        "{other} has its address too; fix: run `starling restart {job}`, after changing a fixed address"
+    ))
+}
+
 /// Runs until the agent stops.
 pub(in crate::network) async fn guard(manager: NetworkManager) -> Result<(), Gone> {
     let (agent, lans) = (&manager.agent, &manager.hub.lans);
@@ -253,6 +268,12 @@ pub(in crate::network) async fn guard(manager: NetworkManager) -> Result<(), Gon
         let (tasks, mut faults) = (agent.store.look(|core, _| own_tasks(core)).await?, Vec::new());
         for (task, job, is_allowed) in &tasks {
             if let Err(why) = agent.runtime.set_lan_access(task, *is_allowed).await {
+                let name = job.clone();
+                let why = agent
+                    .store
+                    .look(move |core, _| shared_address(core, &name))
+                    .await?
+                    .unwrap_or(why);
                 faults.push(fault(&agent.facts.name, format!("{job} is not on its LAN: {why}")));
             }
         }

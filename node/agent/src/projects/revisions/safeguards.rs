@@ -218,7 +218,12 @@ impl Projects {
             }
             return Ok(all);
         }
-        let other = self.other_writer(project).await?;
+        let specs = Vec::from_iter(draft.specs().cloned());
+        let on_lan = move |core: &starling_core::Core, _| {
+            let spec = specs.iter().find(|spec| crate::network::is_on_lan(core, spec))?;
+            Some(format!("{} has an address on the LAN", spec.reference()))
+        };
+        let other = self.other_writer(project).await?.or(self.agent.store.look(on_lan).await?);
         let mut cutover = match history.cutover() {
             Some((_, earlier)) => Cutover { is_revert: true, attempts: 0, ..earlier.clone() },
             None => Cutover {

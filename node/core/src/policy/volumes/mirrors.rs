@@ -178,8 +178,7 @@ pub(crate) fn gathering(cluster: &Cluster, spec: &JobSpec) -> Option<bool> {
     let leading = Vec::from_iter(volumes.iter().filter_map(Volume::leading));
     let is_apart =
         leading.iter().any(|own| own.holder != leading[0].holder || !own.copy.is_usable());
-    let is_working =
-        leading.iter().all(|own| own.copy.error.is_none() && !cluster.is_lost(&own.holder));
+    let is_working = leading.iter().all(|own| !cluster.is_lost(&own.holder));
     let mut reports = leading.iter().filter_map(|own| own.copy.mirror.as_deref());
     (leading.len() > 1 && is_apart && is_working).then(|| {
         reports.any(|own| {

@@ -12,7 +12,7 @@ use super::{Loss, Obstacle, Task};
 /// Something of its host that a task uses, and that no other host can stand in for.
 enum Tie<'a> {
     Data(&'a str),
-    /// With whether only a node that trusts its jobs permits it.
+    /// With whether it needs `--trust-jobs`, which no other node has.
     System(&'a str, bool),
     Device(&'a str),
     Address(IpAddr),
@@ -55,13 +55,19 @@ impl Tie<'_> {
 impl<'a> Loss<'a> {
     fn ties(&self, task: &Task<'a>) -> Vec<Tie<'a>> {
         let (group, mut all) = (task.group, Vec::new());
-        for mount in
-            group.mounts().filter(|own| !own.is_on_every_node() && !group.follows_with(own))
-        {
+        let is_trusted = self
+            .survivors
+            .iter()
+            .any(|node| self.view.cluster.state().node(node).is_some_and(|card| card.trusts_jobs));
+        for mount in group.mounts().filter(|own| !own.is_on_every_node()) {
             let MountSpec::Bind { source, read_only, .. } = mount else { continue };
             let needs_trust = is_guarded(source, if *read_only { Use::Read } else { Use::Write });
+            // Such a path pins a user of the project volume only while no other node permits it.
+            if group.follows_with(mount) && !(needs_trust && group.pinned_node().is_some()) {
+                continue;
+            }
             all.push(match mount.is_system_path() {
-                true => Tie::System(source, needs_trust),
+                true => Tie::System(source, needs_trust && !is_trusted),
                 false => Tie::Data(source),
             });
         }

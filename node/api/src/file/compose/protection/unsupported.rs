@@ -48,6 +48,9 @@ pub(in crate::file::compose) fn refusal(keys: &Keys<'_>, key: &str, next: &str) 
 
 /// Checks the keys that were not translated.
 pub(in crate::file::compose) fn check_service(keys: &mut Keys<'_>) -> Result<(), Complaint> {
+    // A privileged container may use every device.
+    let is_privileged = keys.fields.contains_key("privileged");
+    keys.take_if("device_cgroup_rules", |_| is_privileged);
     for (key, next) in OF_SERVICES {
         if !is_unset(&keys.take(key)) {
             return Err(refusal(keys, key, next));
