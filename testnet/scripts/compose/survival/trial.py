@@ -122,7 +122,8 @@ class Trial:
     def describe(self) -> str:
         if self.error:
             return f"ERROR    {self.project.title}: {self.error}"
-        size = f"services: {len(self.services)}, on the lost host: {self.at_home}, markers: {self.markers}"
+        size = f"services: {len(self.services)}, on the lost host: {self.at_home}"
+        size += f", markers: {self.markers}"
         lines = [
             f"{'agree' if self.agrees else 'DISAGREE':9}{self.project.title} ({size})",
             f"verdict: {self.verdict['text']}",
