@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ..cluster import Cluster
+from ..cluster import DOCKER_LISTEN, Cluster
 from ..common import Arg, apt_install, expect, image_archive, wait_until
 from ..common.hosts import GATEWAY
 from ..common.images import busybox_layer, write_archive
@@ -22,6 +22,7 @@ from ..replication.steps import TIMEOUT
 from .hosts import Server
 from .lan import SUBNET, dig
 
+API_PORT = 7829
 MACVLAN = {
     "driver": "macvlan",
     "driver_opts": {"parent": "eth0"},
@@ -100,5 +101,10 @@ def _reset(cluster: Cluster) -> None:
 
 
 SETUP = replace(
-    projects.SETUP, hosts=[Server] * 3, install=_install, prepare=_prepare, reset=_reset
+    projects.SETUP,
+    flags=[f"--http-listen=0.0.0.0:{API_PORT}", DOCKER_LISTEN],
+    hosts=[Server] * 3,
+    install=_install,
+    prepare=_prepare,
+    reset=_reset,
 )

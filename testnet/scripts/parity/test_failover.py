@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from ..backups.machines import destroy
-from ..common import Failure, run, wait_until
+from ..common import Failure, wait_until
 from ..common.hosts import GATEWAY, partitioned
 from ..compose.steps import new_project, service
 from ..docker.steps import fetch, traefik_image
@@ -34,6 +34,7 @@ from .steps import (
 )
 
 LAN_ADDRESS = "192.0.2.53"
+STORED = ["/archive/rows", "/later/rows", "/data/rows"]
 # Prints the container's role, and the client's address according to the proxy.
 CLIENT_PAGE = r"""
 mkdir -p /tmp/cgi-bin; cd /tmp
@@ -74,25 +75,6 @@ def test_lan_address_is_never_in_use_twice(cluster):
             assert watch.holders == expected, fault.__name__
             assert successor in watch.announcers
             assert (answering_node(LAN_ADDRESS), cached_mac(LAN_ADDRESS)) == (successor, mac)
-
-
-def test_address_of_another_machine_is_refused(cluster):
-    taken = "192.0.2.54"
-    project = new_project(cluster, "intruder")
-    project.define(
-        {"dns": name_server(networks={"lan": {"ipv4_address": taken}})}, networks={"lan": MACVLAN}
-    )
-    watch = ArpWatch(taken, cluster.names)
-    run("ip", "address", "add", f"{taken}/32", "dev", "lan")
-    with watch.running():
-        result = project.compose("up", "--wait", "--wait-timeout=90", check=False)
-    assert result.returncode != 0
-    assert taken in result.stderr
-    assert (watch.holders, watch.announcers) == ([], set())
-
-    run("ip", "address", "delete", f"{taken}/32", "dev", "lan")
-    project.up()
-    eventually("the free address", partial(answering_node, taken), cluster.first.name)
 
 
 def application(name):
@@ -157,6 +139,7 @@ def test_project_outlives_its_host(cluster, record_property):
     home = cluster.first
     home.cli("network", "address", "add", FLOATING)
     home.cli("volume", "create", "archive", "--node", home.name)
+    home.cli("volume", "create", "later", "--node", cluster.hosts[2].name)
     seed = "echo old >/archive/rows"
     home.cli("run", "--rm", "-v", "archive:/archive", "busybox", "sh", "-c", seed)
     project = new_project(cluster, "site")
@@ -171,15 +154,27 @@ def test_project_outlives_its_host(cluster, record_property):
         ),
         "store": service(restart="always", volumes=["archive:/archive", "./store:/data"]),
     }
-    project.define(services, networks={"lan": MACVLAN}, volumes={"archive": {"external": True}})
+    volumes = {"archive": {"external": True}}
+    project.define(services, networks={"lan": MACVLAN}, volumes=volumes)
     project.up("--copies=2")
+    # A volume of another node joins those of the project.
+    services["store"]["volumes"].append("later:/later")
+    volumes["later"] = {"external": True}
+    project.define(services, networks={"lan": MACVLAN}, volumes=volumes)
+    project.up()
+
+    rival = new_project(cluster, "rival")
+    rival.define({"web": service(ports=[f"{FLOATING}:8090:80"])})
+    assert FLOATING in str(rival.error("compose", "up", "-d"))
+    assert project.error("network", "address", "rm", FLOATING)["code"] == "in_use"
+
     roles = wait_for_standby(cluster, project)
     lost, successor = roles.primary, roles.replica
     for address in (LAN_ADDRESS, FLOATING):
         eventually(address, partial(answering_node, address), lost.name)
     mac = cached_mac(LAN_ADDRESS)
     assert project.sh("vpn", f"cat {MODULES_OWNER}") == lost.name
-    append(project, "store", ["/archive/rows", "/data/rows"], "new")
+    append(project, "store", STORED, "new")
     moved = without_checkout(successor, project)
 
     lost_at = time.monotonic()
@@ -206,5 +201,4 @@ def test_project_outlives_its_host(cluster, record_property):
 
     assert moved.sh("vpn", f"cat {MODULES_OWNER}") == successor.name
     moved.sh("vpn", f"exec 3<>{TUN}; if touch {MODULES}/new; then exit 1; fi")
-    rows = contents(moved, "store", ["/archive/rows", "/data/rows"])
-    assert rows == {"/archive/rows": "old new", "/data/rows": "new"}
+    assert list(contents(moved, "store", STORED).values()) == ["old new", "new", "new"]

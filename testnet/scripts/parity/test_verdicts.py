@@ -12,6 +12,7 @@ from ..common.hosts import Host
 from ..compose.steps import Project, http_get, new_project, service
 from ..kubernetes.kubectl import stays
 from ..projects.steps import project_volume, summary, wait_for_verdict
+from ..volumes.steps import start_service
 from .hosts import changed
 from .preconditions import LEAVE_SIDE_LAN, PRECONDITIONS, Precondition, join_side_lan
 from .steps import SETUP, TIMEOUT, eventually
@@ -128,6 +129,21 @@ def test_dependency_on_the_host_counts(cluster):
     project.define({"app": app})
     project.up()
     wait_for_verdict(host, project, survives=True)
+
+
+def test_external_volume_of_another_job_stays_plain(cluster):
+    host, project = cluster.first, new_project(cluster, "tenant")
+    host.cli("volume", "create", "shared", "--node", host.name)
+    start_service(cluster, "other", "-v", "shared:/data")
+    app = service(restart="always", volumes=["shared:/data"])
+    project.define(
+        {"app": app}, volumes={"shared": {"external": True}}, **{"x-starling": {"copies": 2}}
+    )
+
+    assert host.post("diff", project.as_request())["verdict"]["survives"] is False
+    project.up()
+    wait_for_verdict(host, project, survives=False)
+    assert not cluster.volumes()["shared"].get("replication")
 
 
 @pytest.mark.destroys_cluster
