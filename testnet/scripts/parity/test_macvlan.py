@@ -1,13 +1,14 @@
 """Who gets an address on the LAN, and when it is free again."""
 
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from ..common import Agent, run
+from ..common import Agent, run, wait_until
 from ..common.hosts import GATEWAY
-from ..compose.steps import error_of, new_project, server, service
+from ..compose.steps import error_of, http_get, new_project, server, service
 from ..projects.steps import summary
 from .lan import SUBNET, ArpWatch
-from .steps import API_PORT, MACVLAN, answering_node, eventually, name_server
+from .steps import API_PORT, MACVLAN, TIMEOUT, answering_node, eventually, name_server
 
 
 def test_address_of_another_machine_is_refused(cluster):
@@ -59,6 +60,26 @@ def test_service_on_the_lan_and_a_bridge(cluster):
     # The second run needs the address of the first.
     for _ in range(2):
         assert only_free in project.compose("run", "--rm", "-T", "tool", "ip", "address").stdout
+
+
+def test_failed_trial_keeps_the_writes_of_lan_clients(cluster):
+    address, project = "192.0.2.70", new_project(cluster, "guarded")
+
+    def define(script, **keys):
+        networks = {"lan": {"ipv4_address": address}}
+        app = service(script, volumes=["data:/data"], networks=networks, **keys)
+        project.define({"app": app}, volumes={"data": None}, networks={"lan": MACVLAN})
+
+    define("httpd -h /data", restart="always")
+    project.up("--copies=2")
+    # It stores one request, and then ends for good.
+    define("nc -l -p 81 -e sh -c 'echo late >/data/index.html; sync'; exit 1", restart="no")
+    with ThreadPoolExecutor(1) as pool:
+        error = pool.submit(project.error, "compose", "up", "-d", "--guard", "--trial=10m")
+        request = partial(run, "busybox", "nc", "-w1", address, "81")
+        wait_until("the new release", lambda: error.done() or request(), TIMEOUT)
+    assert error.result()["code"] == "update_rejected"
+    eventually("the stored request", partial(http_get, address, 80), "late")
 
 
 def test_only_admins_manage_lan_networks(cluster):
