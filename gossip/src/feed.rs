@@ -110,6 +110,7 @@ pub(crate) enum Command {
     /// How far each log is on the disk.
     Heads(oneshot::Sender<Vector>),
     Metered(bool),
+    Floating(Vec<std::net::IpAddr>),
     /// Answered with the members that are heard, now and later.
     Heard(oneshot::Sender<tokio::sync::watch::Receiver<BTreeSet<NodeId>>>),
     Stop,
@@ -481,6 +482,7 @@ impl Feed {
             Command::Metered(is_metered) => {
                 self.watch(gossip_core::watch::Input::Metered(is_metered))
             }
+            Command::Floating(addresses) => swarm.behaviour_mut().lan.floating = addresses,
             Command::Heard(answer) => {
                 let _asker_is_gone = answer.send(self.punctual.subscribe());
             }

@@ -118,6 +118,11 @@ impl Gossip {
         let _ended = self.0.commands.send(Command::Metered(is_metered)).await;
     }
 
+    /// Members are not dialed at these addresses, which move between hosts.
+    pub async fn set_floating_addresses(&self, addresses: Vec<std::net::IpAddr>) {
+        let _ended = self.0.commands.send(Command::Floating(addresses)).await;
+    }
+
     /// The members whose signs of life are on time. `None` once gossip has ended.
     pub async fn heard(
         &self,

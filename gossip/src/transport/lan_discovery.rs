@@ -9,6 +9,7 @@
 //! and has to prove the key; and whoever floods the network with names ends this, and no more.
 
 use std::io;
+use std::net::IpAddr;
 use std::task::{Context, Poll};
 
 use libp2p::core::Endpoint;
@@ -32,6 +33,8 @@ const TRIED_MAX: usize = 8;
 pub(crate) struct Lan {
     /// `None` if it is not wanted, not possible or flooded.
     mdns: Option<mdns::tokio::Behaviour>,
+    /// Their holder answers from them too, but a connection there would break when they move.
+    pub(crate) floating: Vec<IpAddr>,
 }
 
 impl Lan {
@@ -42,7 +45,7 @@ impl Lan {
             tracing::info!(%error, "members on this network are not looked for");
             None
         });
-        Self { mdns }
+        Self { mdns, floating: Vec::new() }
     }
 }
 
@@ -73,7 +76,9 @@ impl NetworkBehaviour for Lan {
         let over = addresses.first().and_then(address::transport_of);
         let found = mdns.handle_pending_outbound_connection(id, peer, addresses, role)?;
         let found = found.into_iter().filter(|found| address::transport_of(found) == over);
-        Ok(found.take(TRIED_MAX).collect())
+        let stays =
+            |found: &Multiaddr| address::ip_of(found).is_none_or(|ip| !self.floating.contains(&ip));
+        Ok(found.filter(stays).take(TRIED_MAX).collect())
     }
 
     fn handle_established_outbound_connection(

@@ -67,7 +67,7 @@ pub(crate) struct Behaviour {
     threshold: Threshold,
     relay: relay::Behaviour,
     relayed: relay::client::Behaviour,
-    lan: Lan,
+    pub(crate) lan: Lan,
     frames: Backlog,
     requests: Backlog,
     /// Only opens streams, and comes last.

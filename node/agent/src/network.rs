@@ -26,7 +26,7 @@ mod subnets;
 mod withdrawal;
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -151,6 +151,7 @@ struct Updater {
     is_active: bool,
     /// As gossip was last told.
     is_metered: bool,
+    floating: Vec<IpAddr>,
     /// `None` before the first update, and after one that was cancelled.
     cache: Option<Cache>,
     certificates: plan::Certificates,
@@ -318,6 +319,10 @@ async fn refresh(manager: &NetworkManager, polls: bool) -> Result<(), Gone> {
     if updater.is_metered != directory.settings.metered {
         manager.agent.gossip.set_metered(directory.settings.metered).await;
         updater.is_metered = directory.settings.metered;
+    }
+    if updater.floating != directory.floating.addresses() {
+        updater.floating = directory.floating.addresses();
+        manager.agent.gossip.set_floating_addresses(updater.floating.clone()).await;
     }
     let blocks =
         directory.peers.iter().map(|peer| (peer.id, directory.block(peer.block))).collect();

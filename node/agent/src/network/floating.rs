@@ -175,6 +175,10 @@ impl Addresses {
         self.all.is_empty()
     }
 
+    pub(super) fn addresses(&self) -> Vec<std::net::IpAddr> {
+        self.all.keys().map(|address| (*address).into()).collect()
+    }
+
     pub(super) fn plan(&self) -> Vec<Floating> {
         let wish = |(address, members): (&Ipv4Addr, &Vec<Member>)| {
             let own = self.own.get(address).copied().unwrap_or_default();

@@ -155,7 +155,9 @@ impl Conversion {
         let copies = this.request.copies.unwrap_or(1);
         let groups =
             Vec::from_iter(this.request.services.values().flat_map(|own| own.spec.groups.clone()));
-        let stays_home = groups.iter().any(|group| group.depends_on_its_node());
+        // External volumes follow the project volume.
+        let has_external = this.request.prerequisites.volumes.iter().any(|volume| volume.external);
+        let stays_home = has_external || groups.iter().any(|group| group.depends_on_its_node());
         projects
             .reserve(
                 principal,

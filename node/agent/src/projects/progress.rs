@@ -192,10 +192,15 @@ pub(super) async fn wait(
         let gathers = move |core: &Core, _| core.gathers_volumes(core.state().spec_of(&id)?.1);
         let progress = progress(&job, condition);
         let gathers = match progress {
-            Progress::Unplaced(_) => agent.store.look(gathers).await?,
+            Progress::Unplaced(_) | Progress::Stuck(_) => agent.store.look(gathers).await?,
             _ => None,
         };
-        let obstacle = match if gathers == Some(true) { Progress::UnderWay } else { progress } {
+        let progress = match (progress, gathers) {
+            (_, Some(true)) => Progress::UnderWay,
+            (Progress::Stuck(why), Some(false)) => Progress::Unplaced(why),
+            (progress, _) => progress,
+        };
+        let obstacle = match progress {
             Progress::Reached => return Ok(job),
             Progress::Failed(why) => return failed(why),
             Progress::UnderWay => {

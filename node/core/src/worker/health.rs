@@ -11,7 +11,7 @@
 //!
 //! Docker's rules: the first check comes an interval after the start, the next an interval
 //! after the end of the one before; a failure in the start period does not count, unless a
-//! success came before it. Until then the start interval applies. Pure: whoever runs the checks says how they went.
+//! success came before it. Until then the start interval applies. Pure: the caller runs the checks.
 
 use std::time::Duration;
 
