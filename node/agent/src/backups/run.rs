@@ -7,9 +7,11 @@ use data_encoding::BASE64;
 use futures::StreamExt as _;
 use gossip_core::id::NodeId;
 use starling_api::volumes::backups::{BackupReport, BackupSettings, BackupState, BackupSummary};
+use starling_core::Core;
+use tokio::time::Instant;
 
 use super::catalog;
-use super::manifest::{DELETED, DataId, Item, Manifest, Outcome};
+use super::manifest::{DELETED, DataId, Item, Manifest, Outcome, Source};
 use super::operation::{Call, Progress};
 use super::repository::{Depth, Repository, Sweep};
 use super::restic_errors::{NO_SPACE, NO_SPACE_HINT};
@@ -23,6 +25,7 @@ use crate::host::clock::wall_now;
 const NODES_AT_ONCE: usize = 4;
 /// `configure` waits this long, and as long again for the pause.
 const ESTIMATE_WITHIN: Duration = Duration::from_secs(30);
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(15);
 
 impl Backups {
     /// Has the coordinator run a backup now.
@@ -213,6 +216,7 @@ impl Run<'_> {
         let plan = self.manifest.items.clone();
         self.repository.keep_reserve().await;
         self.capture().await;
+        self.follow_handovers().await?;
         if self.manifest.items.iter().any(lacks_space) {
             self.make_room().await;
             self.manifest
@@ -277,6 +281,32 @@ impl Run<'_> {
             });
         }
         futures::stream::iter(captures).buffer_unordered(NODES_AT_ONCE).count().await;
+    }
+
+    /// Saves the replicated volumes that have failed because their primary was handing them over.
+    async fn follow_handovers(&mut self) -> Result<(), ServiceError> {
+        let (store, deadline) = (&self.backups.agent.store, Instant::now() + HANDED_OVER_WITHIN);
+        for item in self.manifest.items.iter_mut().filter(|item| item.failure().is_some()) {
+            let Source::Volume { copy, replication: Some(_) } = &item.source else { continue };
+            let (id, old) = (copy.id, item.node);
+            let primary = move |core: &Core, _| {
+                let directory = gossip_core::mirror::directory(id);
+                let mut nodes = core.state().nodes();
+                let mounted = nodes.find(|(_, card)| {
+                    card.volumes.get(&directory).is_some_and(|own| own.is_usable())
+                });
+                let is_gone = core.is_lost(&old) || core.state().mirror(id).is_none();
+                if is_gone { Some(old) } else { mounted.map(|(node, _)| *node) }
+            };
+            while store.look(primary).await?.is_none() && Instant::now() < deadline {
+                tokio::time::sleep(HANDED_OVER_WITHIN / 100).await;
+            }
+            if let Some(node) = store.look(primary).await?.filter(|node| *node != old) {
+                (item.node, item.outcome) = (node, Outcome::Planned);
+            }
+        }
+        self.capture().await;
+        Ok(())
     }
 
     async fn make_room(&mut self) {

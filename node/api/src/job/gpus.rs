@@ -41,9 +41,12 @@ pub fn read(text: &str) -> Result<GpuWords, String> {
         match (name, values.as_slice()) {
             ("count", [value]) => count = Some(number(value)?),
             ("device", values) => {
-                let names = values.iter().map(|value| device(value, &mut words.spec));
-                let names = names.collect::<Result<Vec<_>, _>>()?;
-                words.spec.which = if names == ["all"] { Which::All } else { Which::Named(names) };
+                let vendor = values.first().and_then(|name| name.strip_suffix(".com/gpu=all"));
+                let vendor = vendor.filter(|vendor| values.len() == 1 && VENDORS.contains(vendor));
+                let all = values == ["all"] || vendor.is_some();
+                let names = values.iter().map(|value| (*value).to_owned()).collect();
+                words.spec.which = if all { Which::All } else { Which::Named(names) };
+                words.spec.vendor = vendor.map(str::to_owned).or(words.spec.vendor.take());
             }
             ("driver", [""]) => {}
             ("driver", [value]) if VENDORS.contains(value) => {
@@ -142,15 +145,6 @@ fn capabilities(values: &[&str], words: &mut GpuWords) -> Result<(), String> {
     Ok(())
 }
 
-/// A GPU's index or id. A CDI name such as `nvidia.com/gpu=0` also sets the vendor.
-fn device(name: &str, spec: &mut GpuSpec) -> Result<String, String> {
-    let Some((kind, id)) = name.split_once('=') else { return Ok(name.to_owned()) };
-    let vendor = kind.strip_suffix(".com/gpu").filter(|vendor| VENDORS.contains(vendor));
-    let vendor = vendor.ok_or("only GPUs can have a CDI name; give other devices by their path")?;
-    spec.vendor = Some(vendor.to_owned());
-    Ok(id.to_owned())
-}
-
 /// Whether a device is named as in `nvidia.com/gpu=all`, and not by its path.
 pub fn is_cdi_name(device: &str) -> bool {
     !device.starts_with('/') && device.contains('=')
@@ -177,6 +171,7 @@ mod tests {
             ("\"device=0,2\"", 2, named(&["0", "2"]), None, None),
             ("\"device=GPU-3a23c669\"", 1, named(&["GPU-3a23c669"]), None, None),
             ("device=nvidia.com/gpu=0", 1, named(&["nvidia.com/gpu=0"]), None, None),
+            ("device=nvidia.com/gpu=all", 1, Which::All, Some("nvidia"), None),
             ("driver=nvidia", 1, Which::Any, Some("nvidia"), None),
             ("all,capabilities=utility", 1, Which::All, None, Some("utility")),
             ("1,\"capabilities=compute,utility\"", 1, Which::Any, None, Some("compute,utility")),

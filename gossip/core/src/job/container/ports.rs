@@ -133,17 +133,21 @@ impl PortSpec {
     /// Drops repeated ports, and joins consecutive ones if there are too many to list. A short list
     /// keeps its single ports, which the previous release can run.
     pub fn compact(ports: impl IntoIterator<Item = Self>) -> Vec<Self> {
-        let mut all = Vec::from_iter(ports.into_iter().flat_map(|port| port.singles()));
+        let mut all = Vec::from_iter(ports);
+        if all.iter().map(|port| usize::from(port.count)).sum::<usize>() <= PARTS_MAX {
+            all = all.iter().flat_map(Self::singles).collect();
+        }
+        let key = |port: &Self| (port.host_span(), port.container);
         let is_wildcard = |port: &Self| port.host_ip.is_none_or(|ip| ip.is_unspecified());
         let mut wildcards = std::collections::BTreeMap::<_, Vec<_>>::new();
         for port in all.iter().filter(|port| is_wildcard(port) && port.host != 0) {
-            wildcards.entry((port.host, port.container, port.udp)).or_default().push(port.host_ip);
+            wildcards.entry(key(port)).or_default().push(port.host_ip);
         }
         all.retain_mut(|port| {
             if !is_wildcard(port) || port.host == 0 {
                 return true;
             }
-            let Some(given) = wildcards.remove(&(port.host, port.container, port.udp)) else {
+            let Some(given) = wildcards.remove(&key(port)) else {
                 return false;
             };
             // `0.0.0.0` beside `::` means all addresses.
@@ -158,7 +162,7 @@ impl PortSpec {
                     && run.host != 0
                     && follows(run.host, next.host)
                     && follows(run.container, next.container);
-                run.count += u16::from(continues);
+                run.count = run.count.saturating_add(if continues { next.count } else { 0 });
                 continues
             });
         }
@@ -169,7 +173,12 @@ impl PortSpec {
 pub(super) fn check_ranges(ports: impl Iterator<Item = PortSpec>) -> Result<(), String> {
     let mut shifted = 0;
     for PortSpec { host, container, count, .. } in ports.filter(|port| port.count != 1) {
-        if count == 0 || host == 0 || host.max(container).checked_add(count - 1).is_none() {
+        if host == 0 {
+            return Err(format!(
+                "the node chooses at most {PARTS_MAX} ports; give the range its ports there too"
+            ));
+        }
+        if count == 0 || host.max(container).checked_add(count - 1).is_none() {
             return Err("a range needs ports from 1 to 65535 on both sides".to_owned());
         }
         shifted += if host == container { 0 } else { usize::from(count) };
@@ -195,16 +204,14 @@ mod tests {
     fn only_a_long_list_is_joined_into_ranges() {
         let short = PortSpec::compact([port("", 81, 81, 2), port("", 80, 80, 1)]);
         assert_eq!(short, [port("", 81, 81, 1), port("", 82, 82, 1), port("", 80, 80, 1)]);
-        let long = [port("", 60000, 60000, 5536), port("", 59999, 80, 1), port("", 0, 22, 2)];
+        let singles = (60000..=u16::MAX).map(|number| port("", number, number, 1));
+        let long = singles.chain([port("", 59999, 80, 1), port("", 50000, 50000, 9999)]);
         assert_eq!(
             PortSpec::compact(long),
-            [
-                port("", 0, 22, 1),
-                port("", 0, 23, 1),
-                port("", 59999, 80, 1),
-                port("", 60000, 60000, 5536)
-            ]
+            [port("", 50000, 50000, 9999), port("", 59999, 80, 1), port("", 60000, 60000, 5536)]
         );
+        let repeated = vec![port("", 1, 1, u16::MAX); 100_000];
+        assert_eq!(PortSpec::compact(repeated), [port("", 1, 1, u16::MAX)]);
     }
 
     #[test]
