@@ -79,7 +79,7 @@ pub(crate) fn look_at_times(view: View<'_>, now: Now, job: &JobId, out: &mut Out
                 spec.replaces_runs
                     || job_status::is_over(view.cluster, run)
                     || is_outdated(view, run, spec)
-                    || is_stranded(view.cluster, run)
+                    || is_stranded(view.cluster, now, run)
             };
             let active_max =
                 if spec.pod().is_some_and(|pod| pod.overlaps) { OVERLAPPING_MAX } else { 1 };
@@ -121,10 +121,15 @@ pub(crate) fn due_times<'a>(
 }
 
 /// Whether a run is awaited on an unreachable node. Later runs go on, unless they need its files.
-fn is_stranded(cluster: &Cluster, run: &JobId) -> bool {
+fn is_stranded(cluster: &Cluster, now: Now, run: &JobId) -> bool {
+    // After a partition, the peers return one by one. The run's node may be the next.
+    let contact = cluster.contact();
+    let is_back =
+        |node| contact.is_current(&node, now.moment) && contact.is_behind(&node, now.moment);
     cluster.state().spec_of(run).is_some_and(|(_, spec)| {
         !spec.groups.iter().any(GroupSpec::keeps_files)
             && once::awaited_node(cluster, run).is_some()
+            && !cluster.others().any(is_back)
     })
 }
 
