@@ -3,13 +3,14 @@
 Chromium shares the machine with the three agents, so its own CPU use counts as a slowdown.
 """
 
+import argparse
 import json
 import os
 import shutil
 import statistics
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -20,15 +21,19 @@ from .common import (
     apt_install,
     argument_parser,
     enter_private_namespaces,
+    image_archive,
     run,
     run_main,
     scratch_dir,
     wait_until,
 )
+from .common.hosts import HOST_PACKAGES, host_cluster
 from .prometheus.access import https_origin, viewer_token
 
 NODES = ["n1", "n2", "n3"]
 FLAGS = ["--no-service", "--listen=127.0.0.1:0", "--http-listen=127.0.0.1:0"]
+HTTPS_PORT = 7829
+HOST_FLAGS = [f"--http-listen=0.0.0.0:{HTTPS_PORT}"]
 DASHBOARD = Path(__file__).resolve().parents[2] / "node/server/dashboard"
 CAPACITY = ["--cpus=64", "--memory=256Gi"]
 REPLICAS_PER_JOB = 100
@@ -40,6 +45,11 @@ PAGES = {
     "job": ("/jobs/load-0", "tbody tr"),
     "node": ("/nodes/n2", ".facts"),
 }
+SERVICES_PER_PROJECT = 6
+PROJECT_PAGES = {
+    "overview with projects": ("/", "[aria-label=Projects] tbody tr"),
+    "project": ("/projects/site-0", "[aria-label=Services] tbody tr"),
+}
 
 USABLE_TARGET_MS = 1000
 TRANSFER_TARGET_KB = 300
@@ -49,13 +59,13 @@ SLOWDOWN_TARGET_PERCENT = 10
 class Browser:
     """Drives node/server/dashboard/bench.js."""
 
-    def __init__(self, process: "subprocess.Popen[str]", agent: Agent) -> None:
+    def __init__(self, process: "subprocess.Popen[str]", agent: Agent, origin: str) -> None:
         self._process = process
-        self._origin = https_origin(agent)
+        self._origin = origin
         self._token = viewer_token(agent)
 
     def open(self, page: str) -> dict[str, float]:
-        path, selector = PAGES[page]
+        path, selector = (PAGES | PROJECT_PAGES)[page]
         target = {"url": f"{self._origin}/#{path}", "token": self._token, "selector": selector}
         return dict(self._call({"open": target}))
 
@@ -71,12 +81,12 @@ class Browser:
 
 
 @contextmanager
-def start_browser(agent: Agent) -> Iterator[Browser]:
+def start_browser(agent: Agent, origin: str) -> Iterator[Browser]:
     env = {"CHROMIUM": shutil.which("chromium") or "", **os.environ}
     command = ["node", str(DASHBOARD / "bench.js")]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=env) as process:
-        yield Browser(process, agent)
+        yield Browser(process, agent, origin)
 
 
 def submit_load(agent: Agent, tasks: int, running: int, scratch: Path) -> None:
@@ -107,6 +117,28 @@ def submit_load(agent: Agent, tasks: int, running: int, scratch: Path) -> None:
     if errors := [item["error"] for item in json.loads(reply.stdout)["items"] if item["error"]]:
         raise Failure(f"a job was refused: {errors[0]}")
     wait_until("the tasks", lambda: agent.json("status")["tasks_running"] == running, 900, 1)
+
+
+def deploy_projects(agents: list[Agent], count: int) -> None:
+    """Deploy projects with a volume and a published port each, through all agents in turn."""
+    image = agents[0].load("busybox")
+    service = {"image": image, "command": ["sleep", "1d"], "restart": "always"}
+
+    def deploy(number: int) -> None:
+        services: dict[str, object] = {f"s{own}": service for own in range(2, SERVICES_PER_PROJECT)}
+        services["db"] = {**service, "volumes": ["data:/data"]}
+        services["web"] = {**service, "ports": [f"{20000 + number}:80"]}
+        file = json.dumps({"services": services, "volumes": {"data": {}}})
+        request = {"file": file, "project": f"site-{number}", "compose": {"detach": True}}
+        agents[number % len(agents)].post("apply", request)
+
+    def healthy() -> int:
+        projects = agents[0].listed("projects", status="true")
+        return sum(project["status"]["health"] == "healthy" for project in projects)
+
+    for number in range(count):
+        deploy(number)
+    wait_until("the projects", lambda: healthy() == count, 900, 2)
 
 
 def placement_seconds(agent: Agent, seconds: float) -> float:
@@ -153,6 +185,41 @@ def report(name: str, value: float, target: float, unit: str) -> bool:
     return value <= target
 
 
+def report_loads(browser: Browser, pages: Iterable[str], rounds: int) -> list[bool]:
+    met = []
+    for page in pages:
+        milliseconds, kilobytes = cold_load(browser, page, rounds)
+        met.append(report(f"{page} page usable", milliseconds, USABLE_TARGET_MS, "ms"))
+        met.append(report(f"{page} page transfer", kilobytes, TRANSFER_TARGET_KB, "KB"))
+    return met
+
+
+def measure_projects(args: argparse.Namespace) -> list[bool]:
+    with (
+        scratch_dir() as scratch,
+        host_cluster(args.starling, len(NODES), scratch, flags=HOST_FLAGS) as hosts,
+        start_browser(hosts[0], f"https://{hosts[0].address}:{HTTPS_PORT}") as browser,
+    ):
+        deploy_projects([*hosts], args.projects)
+        print(f"{args.projects} projects of {SERVICES_PER_PROJECT} containers", flush=True)
+        return report_loads(browser, PROJECT_PAGES, args.rounds)
+
+
+def measure_tasks(args: argparse.Namespace) -> list[bool]:
+    running = min(args.running, args.tasks)
+    with (
+        scratch_dir() as scratch,
+        https_cluster(args.starling, scratch, CAPACITY) as (agent, *_),
+        start_browser(agent, https_origin(agent)) as browser,
+    ):
+        submit_load(agent, args.tasks, running, scratch)
+        print(f"{args.tasks} tasks, {running} of them running", flush=True)
+        met = report_loads(browser, PAGES, args.rounds)
+        slowdown = slowdown_percent(agent, browser, args.rounds, args.seconds)
+        name = f"placement slowdown with {DASHBOARDS} dashboards"
+        return [*met, report(name, slowdown, SLOWDOWN_TARGET_PERCENT, "%")]
+
+
 @contextmanager
 def https_cluster(binary: Path, scratch: Path, capacity: list[str]) -> Iterator[list[Agent]]:
     """Start three agents on loopback, each with an HTTPS listener."""
@@ -178,30 +245,19 @@ def main() -> int:
     parser.add_argument("--running", type=int, default=1000, help="how many run; the rest wait")
     parser.add_argument("--rounds", type=int, default=5, help="repetitions of each measurement")
     parser.add_argument("--seconds", type=float, default=20, help="length of a placement round")
+    parser.add_argument("--projects", type=int, default=50, help="projects in the second cluster")
+    parser.add_argument("--only", choices=["tasks", "projects"], help="measure one cluster")
     args = parser.parse_args()
-    if args.tasks < 1 or args.rounds < 1 or args.running < 0 or args.seconds <= 0:
-        parser.error("--tasks, --rounds and --seconds must be positive, and --running not negative")
-    running = min(args.running, args.tasks)
+    if min(args.tasks, args.projects) < 1 or args.rounds < 1 or args.running < 0 or args.seconds <= 0:
+        parser.error("--running must not be negative, and the other numbers must be positive")
 
-    apt_install("chromium", "curl", "iproute2")
+    apt_install("chromium", "curl", *HOST_PACKAGES)
+    image_archive("busybox")
     if not (DASHBOARD / "node_modules").exists():
         run("npm", "ci", "--ignore-scripts", cwd=DASHBOARD, timeout=600)
     enter_private_namespaces()
-    met = []
-    with (
-        scratch_dir() as scratch,
-        https_cluster(args.starling, scratch, CAPACITY) as (agent, *_),
-        start_browser(agent) as browser,
-    ):
-        submit_load(agent, args.tasks, running, scratch)
-        print(f"{args.tasks} tasks, {running} of them running", flush=True)
-        for page in PAGES:
-            milliseconds, kilobytes = cold_load(browser, page, args.rounds)
-            met.append(report(f"{page} page usable", milliseconds, USABLE_TARGET_MS, "ms"))
-            met.append(report(f"{page} page transfer", kilobytes, TRANSFER_TARGET_KB, "KB"))
-        slowdown = slowdown_percent(agent, browser, args.rounds, args.seconds)
-        name = f"placement slowdown with {DASHBOARDS} dashboards"
-        met.append(report(name, slowdown, SLOWDOWN_TARGET_PERCENT, "%"))
+    met = [] if args.only == "projects" else measure_tasks(args)
+    met += [] if args.only == "tasks" else measure_projects(args)
     return 0 if all(met) else 1
 
 

@@ -30,7 +30,7 @@ use gossip_core::object::ObjectName;
 use gossip_core::spec::JobSpec;
 use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport, Step};
 use starling_api::file::build::{Job, self_contained};
-use starling_api::file::project::{Facilities, ProjectList, ProjectView};
+use starling_api::file::project::{Facilities, ProjectView};
 use starling_api::file::{self, JOBS_MAX, order};
 use starling_api::frameworks::kubernetes;
 use starling_api::query::StopQuery;
@@ -102,38 +102,6 @@ impl Projects {
         }
     }
 
-    pub(crate) async fn list_projects(
-        &self,
-        principal: &Principal,
-    ) -> Result<ProjectList, ServiceError> {
-        let (caller, mut items) = (principal.clone(), Vec::new());
-        for project in
-            self.agent.store.read(move |reader| ProjectName::list(reader, &caller)).await?
-        {
-            let caller = principal.clone();
-            items.push(
-                self.agent
-                    .store
-                    .read(move |reader| {
-                        project.summary(reader, &project.members(reader, &caller, None))
-                    })
-                    .await?,
-            );
-        }
-        items.retain(|project| !project.states.is_empty());
-        let planned = self.with_answers(Planned::default()).await?;
-        let judge = move |reader: crate::store::Reader<'_>| {
-            let impact = std::cell::LazyCell::new(|| impact::of_jobs(reader.core, None, &planned));
-            for item in &mut items {
-                item.verdict =
-                    ProjectName { namespace: item.namespace.clone(), name: item.name.clone() }
-                        .verdict(reader, &impact);
-            }
-            ProjectList { items }
-        };
-        Ok(self.agent.store.read(judge).await?)
-    }
-
     /// A project that was never brought up is empty.
     pub(crate) async fn inspect_project(
         &self,
@@ -192,11 +160,12 @@ impl Projects {
 }
 
 impl Projects {
-    /// Reports the changed fields and the likely placement of each job. Changes nothing.
+    /// Reports the changed fields and the likely placement of each job. Changes no job.
     pub(crate) async fn diff(
         &self,
         principal: &Principal,
         mut request: ApplyRequest,
+        on_parsed: impl FnOnce(),
     ) -> Result<ApplyReport, ServiceError> {
         let (mut items, mut reserved) = (Vec::new(), Reserved::default());
         check_limits(&request)?;
@@ -204,12 +173,11 @@ impl Projects {
             return self.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
-        let mut warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
+        compose.iter().for_each(|compose| compose.add_to(&mut request));
         self.add_volumes(&mut request).await?;
         let volumes = &request.prerequisites.volumes;
         let project = request.specs.iter().find_map(|spec| spec.project()).map(str::to_owned);
-        let (converted, notices) = self.plan_conversions(principal, volumes, project).await?;
-        warnings.extend(notices);
+        let (converted, warnings) = self.plan_conversions(principal, volumes, project).await?;
         let declared = volumes.iter().filter(|volume| {
             !volume.external && volume.replication.is_some_and(|wanted| wanted.copies > Some(1))
         });
@@ -230,7 +198,13 @@ impl Projects {
             }
             items.push(step.report);
         }
-        Ok(ApplyReport { items, warnings, verdict: self.verdict(planned, BTreeSet::new()).await? })
+        let verdict = self.verdict(planned, BTreeSet::new()).await?;
+        let mut report = ApplyReport { items, warnings, verdict, project: None };
+        on_parsed();
+        if let Some(compose) = compose {
+            compose.plan(self, principal, &mut report).await;
+        }
+        Ok(report)
     }
 
     /// Reports which jobs `apply` would write, so that a client can pull their images first.
@@ -244,13 +218,12 @@ impl Projects {
             return self.apply_manifests(principal, objects, true).await;
         }
         let compose = ComposeText::take(self, principal, &mut request).await?;
-        let warnings = compose.map(|compose| compose.add_to(&mut request)).unwrap_or_default();
+        compose.iter().for_each(|compose| compose.add_to(&mut request));
         let steps = self.steps(principal, request, false).await?;
-        Ok(ApplyReport {
-            items: steps.into_iter().map(|(step, _)| step.report).collect(),
-            warnings,
-            verdict: None,
-        })
+        let items = steps.into_iter().map(|(step, _)| step.report).collect();
+        let mut report = ApplyReport { items, ..ApplyReport::default() };
+        compose.into_iter().for_each(|compose| compose.describe(&mut report));
+        Ok(report)
     }
 
     /// Submits or updates each job, in dependency order.
@@ -262,8 +235,9 @@ impl Projects {
         principal: &Principal,
         ack: Ack,
         request: ApplyRequest,
+        on_parsed: impl Fn(),
     ) -> Result<ApplyReport, ServiceError> {
-        let mut report = Box::pin(self.write_all(principal, ack, request)).await?;
+        let mut report = Box::pin(self.write_all(principal, ack, request, on_parsed)).await?;
         let jobs = Vec::from_iter(report.items.iter().filter_map(|item| item.job));
         let names = move |core: &Core, _| {
             jobs.iter().filter_map(|job| Some(core.state().spec_of(job)?.1.reference())).collect()
@@ -279,6 +253,7 @@ impl Projects {
         principal: &Principal,
         ack: Ack,
         mut request: ApplyRequest,
+        on_parsed: impl Fn(),
     ) -> Result<ApplyReport, ServiceError> {
         check_limits(&request)?;
         if let Some(objects) = self.manifests(&mut request).await? {
@@ -287,6 +262,7 @@ impl Projects {
         }
         let mut report = ApplyReport::default();
         if let Some(compose) = ComposeText::take(self, principal, &mut request).await? {
+            on_parsed();
             report = compose.apply(self, principal, ack).await?;
             if request.specs.is_empty() && request.jobs.is_empty() {
                 return Ok(report);
@@ -313,8 +289,9 @@ impl Projects {
             }
             report.warnings.extend(warnings);
         }
-        let mut ready = Vec::new();
-        for (mut step, running) in self.steps(principal, request, false).await? {
+        let (steps, mut ready) = (self.steps(principal, request, false).await?, Vec::new());
+        on_parsed();
+        for (mut step, running) in steps {
             if let Some(error) = step.report.error.take() {
                 return Err(ServiceError::conflict(error));
             }

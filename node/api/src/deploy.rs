@@ -16,6 +16,7 @@ use crate::actions::unknown_spec;
 use crate::file::difference::{Difference, between};
 use crate::file::order;
 use crate::file::resources::{Prerequisites, Recreate};
+use crate::file::revision::{GuardChange, Source};
 use crate::forecast::{Forecast, Proposal};
 use crate::job::JobRequest;
 use crate::types::{Accepted, Complaint, JobDetail};
@@ -220,11 +221,13 @@ pub struct ApplyRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
     /// The variables of a Compose `file`, as in `.env`.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    pub variables: std::collections::BTreeMap<String, String>,
-    /// The project name of a Compose `file`. It overrides `name:`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
+    /// The project of a Compose `file`, as `NAME` or `NAMESPACE/NAME`. It overrides `name:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose: Option<ComposeOptions>,
     #[serde(default, skip_serializing_if = "Prerequisites::is_empty")]
     pub prerequisites: Prerequisites,
     /// Without it, a batch job that has ended or still runs is left as it is.
@@ -233,6 +236,40 @@ pub struct ApplyRequest {
     /// Replaces what is recorded for the profiles of a Compose project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profiles: Option<crate::file::resources::ProfileNeeds>,
+}
+
+/// What `compose up` takes as flags, for a Compose `file`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ComposeOptions {
+    /// It overrides the file's number, and the project's.
+    pub copies: Option<u8>,
+    /// Null keeps the project's setting.
+    pub guard: Option<GuardChange>,
+    pub remove_orphans: bool,
+    /// The revision that the file was made from, or 0 for a new project. The request fails if it
+    /// would undo a later one.
+    pub parent: Option<u64>,
+    /// Answer as soon as the revision is stored. It fails unless its services become healthy.
+    pub detach: bool,
+}
+
+/// What a Compose file does to its project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectReport {
+    pub namespace: String,
+    pub name: String,
+    /// Its revision before the request, or 0.
+    pub parent: u64,
+    pub copies: u8,
+    /// The services that are removed.
+    pub removed: BTreeSet<String>,
+    /// The repository, checkout or other client whose next deployment replaces this one.
+    pub owner: Option<Source>,
+    /// What differs from that revision. Only in a deployer's diff.
+    pub changes: Vec<String>,
+    /// Why the request would be refused. Only in a deployer's diff.
+    pub refusal: Option<Complaint>,
 }
 
 /// One item for each job, in dependency order.
@@ -245,6 +282,9 @@ pub struct ApplyReport {
     /// Whether the jobs survive the loss of a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<crate::types::impact::Verdict>,
+    /// Only for a Compose `file`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ProjectReport>,
 }
 
 /// What was done with one job, or would be.

@@ -56,7 +56,7 @@ pub struct RemoveQuery {
     pub volumes: bool,
 }
 
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct LogQuery {
     #[serde(default)]
     pub follow: bool,
@@ -78,6 +78,11 @@ pub struct LogQuery {
     /// Only the output of this one job, without the earlier runs of a Compose service.
     #[serde(default)]
     pub exact: bool,
+    /// With `tail`, also the last lines of a Compose service's three runs before this one.
+    #[serde(default)]
+    pub earlier: bool,
+    /// Only the lines that contain this text, in any case.
+    pub search: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]

@@ -10,7 +10,7 @@ pub(crate) mod eligibility;
 pub(crate) mod feasibility;
 pub(crate) mod job_status;
 pub(crate) mod network;
-pub(crate) mod once;
+pub mod once;
 pub(crate) mod placer;
 pub mod preemption;
 pub(crate) mod priority;

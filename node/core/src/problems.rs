@@ -152,6 +152,9 @@ pub struct Problem {
     pub namespace: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobId>,
+    /// The Compose project that it concerns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// The name of the node that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
@@ -195,7 +198,6 @@ pub struct Condition {
     warning: Option<String>,
     /// The names of the nodes whose failure would explain it.
     suspects: Vec<String>,
-    project: Option<String>,
 }
 
 impl Condition {
@@ -206,6 +208,7 @@ impl Condition {
             subject: subject.to_owned(),
             namespace: None,
             job: None,
+            project: None,
             node: None,
             since: WallTime(u64::MAX),
             cause,
@@ -219,7 +222,6 @@ impl Condition {
             delay: code.delay(),
             warning: None,
             suspects: Vec::new(),
-            project: None,
         }
     }
 
@@ -254,8 +256,9 @@ impl Condition {
         Self { suspects, ..self }
     }
 
-    pub fn in_project(self, project: Option<&str>) -> Self {
-        Self { project: project.map(str::to_owned), ..self }
+    pub fn in_project(mut self, project: Option<&str>) -> Self {
+        self.problem.project = project.map(str::to_owned);
+        self
     }
 
     pub fn of_part(self, part: String) -> Self {

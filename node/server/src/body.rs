@@ -8,6 +8,7 @@
 
 mod budget;
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody as _};
@@ -97,6 +98,20 @@ impl Limit {
 fn count_yaml(body: &[u8]) -> usize {
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok();
     if is_json { value_count::of_json(body) } else { VALUES_MAX }
+}
+
+/// The memory for decoding a request. A handler that goes on to wait releases it.
+#[derive(Clone)]
+pub(crate) struct Decoding(Arc<Mutex<Option<Reserved>>>);
+
+impl Decoding {
+    pub(crate) fn new(memory: Reserved) -> Self {
+        Self(Arc::new(Mutex::new(Some(memory))))
+    }
+
+    pub(crate) fn release(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
 }
 
 /// A body that has not been read. If it is dropped, it is read and discarded: a client that is still

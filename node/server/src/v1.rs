@@ -96,6 +96,8 @@ async fn openapi() -> Json<Value> {
 }
 
 /// Runs a request in its own span. The service fills in `job` once it knows the id.
+///
+/// `Server-Timing` lets a client that polls tell a busy agent from a slow link.
 pub(crate) async fn trace(request: Request, next: Next) -> Response {
     let span = tracing::info_span!(
         "request",
@@ -104,7 +106,11 @@ pub(crate) async fn trace(request: Request, next: Next) -> Response {
         path = request.uri().path(),
         job = tracing::field::Empty
     );
-    let response = next.run(request).instrument(span.clone()).await;
+    let began = std::time::Instant::now();
+    let mut response = next.run(request).instrument(span.clone()).await;
+    if let Ok(timing) = format!("agent;dur={}", began.elapsed().as_millis()).try_into() {
+        response.headers_mut().insert("server-timing", timing);
+    }
     span.in_scope(|| tracing::debug!(status = response.status().as_u16(), "responded"));
     response
 }

@@ -82,6 +82,8 @@ pub(super) struct Repository<'a> {
     moves: Moves,
     /// The snapshots that the last check could not read.
     unreadable: Vec<String>,
+    /// The packs of which it has complained.
+    suspects: BTreeSet<String>,
     /// The snapshots that a running backup needs. It shares those of images with earlier ones.
     pub(super) in_use: Vec<String>,
 }
@@ -134,6 +136,7 @@ impl<'a> Repository<'a> {
             health: if backups.is_configured(&site).await { health } else { Health::default() },
             in_use: Vec::new(),
             unreadable: Vec::new(),
+            suspects: BTreeSet::new(),
             moves: backups.agent.store.look(|core, _| Moves::of(core)).await?,
             backups,
             progress,

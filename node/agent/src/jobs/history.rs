@@ -57,7 +57,11 @@ fn history(core: &Core, job: &JobId) -> Vec<JobVersion> {
         let asked = JobSpec { resumes: None, ..spec.as_asked() };
         let changes = previous.as_ref().map(|previous| between(previous, &asked));
         previous = Some(asked);
-        let fields: Vec<_> = changes.into_iter().flatten().map(|change| change.field).collect();
+        // The id, size and pins of an image change with its content.
+        let name =
+            |field: String| if field.starts_with("image.") { "image".to_owned() } else { field };
+        let mut fields: Vec<_> = changes.into_iter().flatten().map(|own| name(own.field)).collect();
+        fields.dedup();
         // A map that gets its first entry or loses its last one is listed beside that entry.
         let is_map =
             |field: &String| fields.iter().any(|entry| entry.starts_with(&format!("{field}.")));

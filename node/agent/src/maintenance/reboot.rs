@@ -36,6 +36,7 @@ pub(super) fn stays(core: &Core, own: &Allocation) -> bool {
         let is_tied = spec.group(&slot.group).is_some_and(|group| !core.has_other_node_for(group));
         !spec.global
             && (is_tied
+                || starling_core::policy::once::is_irreplaceable(spec)
                 || core.path_home(slot) == Some(core.me())
                 || (core.keeps_files(own) && !core.has_only_mirrors(spec, slot)))
     })

@@ -251,10 +251,13 @@ fn not_created(message: String) -> ServiceError {
 }
 
 /// Released agents left the earlier jobs of a service behind, and an interrupted change of client leaves both kinds.
-fn is_superseded(member: &Member, all: &[Member]) -> bool {
+pub(super) fn is_superseded<'a>(
+    member: &Member,
+    all: impl IntoIterator<Item = &'a Member>,
+) -> bool {
     let rank =
         |member: &Member| (member.is_live(), member.job.as_ref().map(|job| job.view.submitted));
-    all.iter().any(|other| {
+    all.into_iter().any(|other| {
         other.service() == member.service()
             && other.docker().and(member.docker()).is_none()
             && rank(other) > rank(member)
@@ -335,7 +338,7 @@ impl Projects {
         request: ActionRequest,
         cancel: Cancel,
     ) -> Result<ActionReport, ServiceError> {
-        let name = &format!("{}/{}", project.namespace, project.name);
+        let name = &project.qualified();
         let operator = self.operator(principal, request.timeout_s);
         crate::peer::majority::confirm(&self.agent, project.volume()).await?;
         let mut members = self.members(principal, &project, None).await?;

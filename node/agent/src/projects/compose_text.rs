@@ -1,25 +1,125 @@
-//! Applies a Compose file that arrives as text, as the dashboard sends it.
+//! Plans and applies a Compose file that arrives as text, as the dashboard sends it.
 
-use gossip_core::id::NodeId;
-use starling_api::deploy::{ApplyReport, ApplyRequest, JobReport};
-use starling_api::file::compose::{Project, Site, is_compose};
-use starling_api::file::project::{Home, ProjectView, Replace, UpEvent, UpRequest};
+use std::collections::BTreeSet;
+
+use starling_api::access::Role;
+use starling_api::deploy::{ApplyReport, ApplyRequest, ComposeOptions, JobReport, ProjectReport};
+use starling_api::file::compose::{Options, Project, Site, is_compose, project_name};
+use starling_api::file::project::{Condition, Home, ProjectView, Replace, UpEvent, UpRequest};
 use starling_api::file::resources::Recreate;
+use starling_api::file::revision::{Definition, SourceFile};
+use starling_api::file::storage::check_copies;
 use starling_core::effect::Ack;
+use tokio::sync::mpsc;
 
 use super::Projects;
+use super::inventory::ProjectName;
 use crate::access::Principal;
 use crate::error::validation::bad;
 use crate::error::{Gone, ServiceError};
 use crate::host::launch::request::check_flags;
 
-/// The reply is sent when the services run. They go on starting if the client leaves.
+/// How long the services may take. They go on starting if the client leaves.
 const WAIT_S: u32 = 3600;
 
 pub(super) struct ComposeText {
-    name: String,
+    project: ProjectName,
     request: UpRequest,
+    report: ProjectReport,
     warnings: Vec<String>,
+    is_detached: bool,
+}
+
+/// A file, and the project that it is for.
+struct Translation {
+    file: SourceFile,
+    options: ComposeOptions,
+    is_forced: bool,
+    view: ProjectView,
+    home: Home,
+    stored: Definition,
+}
+
+impl Translation {
+    fn load(&self) -> Result<Project, ServiceError> {
+        let (Home { directory, files, .. }, jobs) = (&self.home, &self.view.jobs);
+        let live = jobs.iter().filter(|job| job.view.state.is_live());
+        let options = Options {
+            name: Some(self.view.summary.name.clone()),
+            variables: self.file.variables.clone(),
+            // A service that runs keeps its profile on.
+            services: live.map(|job| job.service.clone()).collect(),
+            ..Options::default()
+        };
+        let directory = directory.as_deref().or_else(|| files.first()?.parent());
+        Project::of_text_in(&self.file.text, options, directory.filter(|own| own.is_absolute()))
+            .map_err(ServiceError::invalid)
+    }
+
+    /// Returns the request and its warnings.
+    fn run(self) -> Result<(UpRequest, Vec<String>), ServiceError> {
+        let project = self.load()?;
+        super::check_job_count(project.services().count())?;
+        let Self { file, options, is_forced, view, home, stored } = self;
+        let in_file = project.copies().map_err(ServiceError::invalid)?;
+        let copies = options.copies.or(in_file).or(view.summary.copies).unwrap_or(1);
+        let site = Site {
+            deployed: &view.jobs,
+            stored: Some(&stored),
+            volumes: &view.volumes,
+            paths: &view.paths,
+            hostnames: &view.hostnames,
+            keeps_released: !is_forced,
+            copies: check_copies(copies.into()).map_err(ServiceError::invalid)?,
+            layout: &view.layout,
+            facilities: &view.facilities,
+            ..Site::new(&view.summary.namespace, &home, check_flags)
+        };
+        let (stack, model) =
+            (project.translate(&site).map_err(ServiceError::invalid)?, project.model());
+        stack
+            .check_self_contained(&model, &stored, &view.volumes)
+            .map_err(ServiceError::invalid)?;
+        let unreadable =
+            |_: &_, _| Err(std::io::Error::other("the agent cannot read the caller's files"));
+        let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
+        let mut warnings = [stack.warnings.clone(), project.warnings].concat();
+        warnings.extend(in_file.filter(|own| *own != copies).map(|own| {
+            format!(
+                "the file has `copies: {own}`, but the project gets the {copies} that you chose"
+            )
+        }));
+        let mut request = UpRequest {
+            wait_timeout_s: Some(WAIT_S),
+            model: Some(model),
+            parent: options.parent.or(Some(view.summary.revision)),
+            guard: options.guard,
+            file: Some(file),
+            ..stack.into_request(home, prerequisites)
+        };
+        for service in request.services.values_mut() {
+            service.replace = if is_forced { Replace::Always } else { Replace::Changed };
+            service.until = if options.detach { Condition::Healthy } else { Condition::Started };
+        }
+        let is_defined =
+            |name: &String| request.services.contains_key(name) || project.disabled.contains(name);
+        let orphans = view.jobs.iter().filter(|job| !job.is_removed && !is_defined(&job.service));
+        if options.remove_orphans {
+            request.orphans = orphans.map(|job| job.service.clone()).collect();
+        } else {
+            let live = orphans.filter(|job| job.view.state.is_live()).map(|job| &job.service);
+            warnings.extend(BTreeSet::from_iter(live).into_iter().map(|name| {
+                format!(
+                    "{name} is no longer in the file, and keeps running unless orphans are removed"
+                )
+            }));
+        }
+        if !view.layout.plan(&request.parts).0.is_empty() && !view.jobs.is_empty() {
+            let note = "the project's data is copied; the services that use it stop meanwhile";
+            warnings.push(note.to_owned());
+        }
+        Ok((request, warnings))
+    }
 }
 
 impl ComposeText {
@@ -29,76 +129,95 @@ impl ComposeText {
         principal: &Principal,
         from: &mut ApplyRequest,
     ) -> Result<Option<Self>, ServiceError> {
-        let (name, variables) = (from.project.take(), std::mem::take(&mut from.variables));
+        let (name, options) = (from.project.take(), from.compose.take());
+        let variables = std::mem::take(&mut from.variables);
         let Some(text) = from.file.take_if(|text| is_compose(text)) else {
-            if name.is_some() || !variables.is_empty() {
-                return Err(bad(
-                    "variables and a project name are only for a Compose file".to_owned()
-                ));
+            if name.is_some() || options.is_some() || !variables.is_empty() {
+                let what = "a project, variables, copies and a guard are only for a Compose file";
+                return Err(bad(what.to_owned()).hint("a Compose file has a line `services:`"));
             }
             return Ok(None);
         };
-        let parse = move || Project::of_text(&text, name, variables).map_err(ServiceError::invalid);
-        let project = projects.parser.run(parse).await?;
-        super::check_job_count(project.services().count() + from.jobs.len() + from.specs.len())?;
-        let view = projects.inspect_project(principal, &project.name).await?;
-        let (node, is_forced) =
-            (projects.agent.facts.node, from.recreate == Some(Recreate::Always));
-        projects.parser.run(move || Self::new(project, view, node, is_forced)).await.map(Some)
-    }
-
-    /// `node` becomes the home of a project that has none.
-    fn new(
-        project: Project,
-        view: ProjectView,
-        node: NodeId,
-        is_forced: bool,
-    ) -> Result<Self, ServiceError> {
-        let home = view.summary.home.unwrap_or(Home { node, directory: None, files: Vec::new() });
-        let site = Site {
-            deployed: &view.jobs,
-            volumes: &view.volumes,
-            paths: &view.paths,
-            hostnames: &view.hostnames,
-            keeps_released: !is_forced,
-            copies: project
-                .copies()
-                .map_err(ServiceError::invalid)?
-                .or(view.summary.copies)
-                .unwrap_or(1),
-            layout: &view.layout,
-            facilities: &view.facilities,
-            ..Site::new(&view.summary.namespace, &home, check_flags)
+        let (file, options) = (SourceFile { text, variables }, options.unwrap_or_default());
+        let project = Self::name(projects, principal, name.unwrap_or_default(), &file).await?;
+        // The rollout reports an unreachable sequencer.
+        let _checked_later = projects.catch_up(&project, false).await;
+        let view = projects.inspect_project(principal, &project.qualified()).await?;
+        let record = projects.agent.project(&project).await?;
+        let node = projects.agent.facts.node;
+        let home = view.summary.home.clone();
+        let home = home.unwrap_or(Home { node, directory: None, files: Vec::new() });
+        let stored = projects.definition(&project, &record).await?;
+        let stored = stored.unwrap_or_else(|| Definition::empty(home.clone()));
+        let (parent, is_detached) = (view.summary.revision, options.detach);
+        let is_forced = from.recreate == Some(Recreate::Always);
+        let translation = Translation { file, options, is_forced, view, home, stored };
+        let (request, warnings) = projects.parser.run(move || translation.run()).await?;
+        super::check_job_count(request.services.len() + from.jobs.len() + from.specs.len())?;
+        let report = ProjectReport {
+            namespace: project.namespace.clone(),
+            name: project.name.clone(),
+            parent,
+            copies: request.copies.unwrap_or(1),
+            removed: request.orphans.clone(),
+            owner: record.owner(),
+            ..ProjectReport::default()
         };
-        let stack = project
-            .translate(&site)
-            .and_then(|stack| stack.check_self_contained().map(|()| stack))
-            .map_err(ServiceError::invalid)?;
-        let unreadable =
-            |_: &_, _| Err(std::io::Error::other("the agent cannot read the caller's files"));
-        let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
-        let (model, parent) = (Some(project.model()), Some(view.summary.revision));
-        let warnings = [stack.warnings.clone(), project.warnings].concat();
-        let request = stack.into_request(home, prerequisites);
-        let mut request = UpRequest { wait_timeout_s: Some(WAIT_S), model, parent, ..request };
-        request
-            .services
-            .values_mut()
-            .filter(|_| is_forced)
-            .for_each(|service| service.replace = Replace::Always);
-        Ok(Self { name: project.name, request, warnings })
+        Ok(Some(Self { project, request, report, warnings, is_detached }))
     }
 
-    /// Adds its jobs to a request that changes nothing, and returns its warnings.
-    pub(super) fn add_to(self, request: &mut ApplyRequest) -> Vec<String> {
+    /// `given` is `NAME` or `NAMESPACE/NAME`. The file supplies a name that is empty.
+    async fn name(
+        projects: &Projects,
+        principal: &Principal,
+        given: String,
+        file: &SourceFile,
+    ) -> Result<ProjectName, ServiceError> {
+        let (namespace, given) =
+            given.split_once('/').unwrap_or((principal.default_namespace(), &given));
+        let (mut name, SourceFile { text, variables }) = (project_name(given), file.clone());
+        if name.is_empty() {
+            let given = Some(given.to_owned()).filter(|own| !own.is_empty());
+            let load =
+                move || Project::of_text(&text, given, variables).map_err(ServiceError::invalid);
+            name = projects.parser.run(load).await?.name;
+        }
+        ProjectName::parse(principal, &format!("{namespace}/{name}"))
+    }
+
+    /// Adds its jobs to a request that changes nothing.
+    pub(super) fn add_to(&self, request: &mut ApplyRequest) {
         request.recreate.get_or_insert(Recreate::AsNeeded);
-        let order = self.order();
-        request.prerequisites.volumes.extend(self.request.prerequisites.volumes);
-        let mut services = self.request.services;
-        request.specs.extend(
-            order.iter().filter_map(|(name, _)| services.remove(name)).map(|service| service.spec),
-        );
-        self.warnings
+        request.prerequisites.volumes.extend(self.request.prerequisites.volumes.clone());
+        let order = self.order().into_iter();
+        request.specs.extend(order.map(|(name, _)| self.request.services[&name].spec.clone()));
+    }
+
+    /// Adds its warnings and its project to the report of such a request.
+    pub(super) fn describe(self, report: &mut ApplyReport) {
+        report.warnings.splice(..0, self.warnings);
+        report.project = Some(self.report);
+    }
+
+    /// Like `describe`. A deployer also learns what `up` would refuse, which may pull images.
+    pub(super) async fn plan(
+        mut self,
+        projects: &Projects,
+        principal: &Principal,
+        report: &mut ApplyReport,
+    ) {
+        if principal.role >= Role::Deployer {
+            let request = self.request.clone();
+            match Box::pin(projects.preview(principal, &self.project, request)).await {
+                Ok(preview) => {
+                    self.report.changes = preview.changes;
+                    self.warnings.extend(preview.warnings);
+                    preview.primary.iter().for_each(|node| place_on(node, &mut report.items));
+                }
+                Err(refusal) => self.report.refusal = Some(refusal.complaint()),
+            }
+        }
+        self.describe(report);
     }
 
     /// Each service with the name of its job, dependencies first.
@@ -117,46 +236,77 @@ impl ComposeText {
         ack: Ack,
     ) -> Result<ApplyReport, ServiceError> {
         let (services, names): (Vec<_>, Vec<_>) = self.order().into_iter().unzip();
-        let mut events =
-            projects.project_up(principal, &self.name, (ack, false), self.request).await?;
-        let items =
-            names.into_iter().map(|name| JobReport { name, ..JobReport::default() }).collect();
-        let mut all = ApplyReport { items, warnings: self.warnings, verdict: None };
-        let collect = async move {
-            loop {
-                match events.recv().await.ok_or(Gone)? {
-                    UpEvent::Warning { message } => all.warnings.push(message),
-                    UpEvent::Applied { report } => all
-                        .items
-                        .iter_mut()
-                        .filter(|item| item.name == report.name)
-                        .for_each(|item| item.clone_from(&report)),
-                    UpEvent::Committed { .. }
-                    | UpEvent::Removed { .. }
-                    | UpEvent::Step { .. }
-                    | UpEvent::AwaitsFiles { .. }
-                    | UpEvent::Rejected { .. }
-                    | UpEvent::Planned { .. }
-                    | UpEvent::Reached { .. } => {}
-                    UpEvent::Done => return Ok(all),
-                    UpEvent::Failed { service, error } => {
-                        let Some(at) = services.iter().position(|name| *name == service) else {
-                            return Err(ServiceError::conflict(error));
-                        };
-                        let failed = all.items[at].name.clone();
-                        all.items
-                            .iter_mut()
-                            .filter(|item| item.done.is_none())
-                            .for_each(|item| item.blocked_by = Some(failed.clone()));
-                        all.items[at] = JobReport {
-                            job: all.items[at].job,
-                            ..JobReport::failed(failed, error)
-                        };
-                        return Ok(all);
-                    }
-                }
-            }
+        if self.is_detached {
+            projects.check_no_cutover(&self.project).await?;
+        }
+        let name = self.project.qualified();
+        let mut events = projects.project_up(principal, &name, (ack, false), self.request).await?;
+        let mut report = ApplyReport {
+            warnings: self.warnings,
+            project: Some(self.report),
+            ..ApplyReport::default()
         };
-        projects.agent.tasks.spawn(collect).await.map_err(|_cancelled| Gone)?
+        if self.is_detached {
+            while let Some(UpEvent::Warning { message }) = events.recv().await {
+                report.warnings.push(message);
+            }
+            // A rollout waits for its services only while its events are read.
+            projects.agent.tasks.spawn(async move { while events.recv().await.is_some() {} });
+            return Ok(report);
+        }
+        report.items.extend(names.into_iter().map(|name| JobReport { name, ..Default::default() }));
+        let collected = projects.agent.tasks.spawn(collect(events, services, report));
+        collected.await.map_err(|_cancelled| Gone)?
+    }
+}
+
+/// The users of a new project volume run on its primary, whatever the other nodes bid.
+fn place_on(node: &str, items: &mut [JobReport]) {
+    for JobReport { spec, forecast, .. } in items {
+        let groups = spec.iter().flat_map(|spec| &spec.groups);
+        let users = groups.filter(|group| group.project_volume().is_some());
+        let count = users.map(|group| group.count).sum();
+        if let Some(forecast) = forecast.as_mut().filter(|own| count > 0 && own.open == 0) {
+            (forecast.places, forecast.successors) = ([(node.to_owned(), count)].into(), None);
+        }
+    }
+}
+
+/// `all` has an item for each of the `services`.
+async fn collect(
+    mut events: mpsc::Receiver<UpEvent>,
+    services: Vec<String>,
+    mut all: ApplyReport,
+) -> Result<ApplyReport, ServiceError> {
+    loop {
+        match events.recv().await.ok_or(Gone)? {
+            UpEvent::Warning { message } => all.warnings.push(message),
+            UpEvent::Applied { report } => all
+                .items
+                .iter_mut()
+                .filter(|item| item.name == report.name)
+                .for_each(|item| item.clone_from(&report)),
+            UpEvent::Committed { .. }
+            | UpEvent::Removed { .. }
+            | UpEvent::Step { .. }
+            | UpEvent::AwaitsFiles { .. }
+            | UpEvent::Rejected { .. }
+            | UpEvent::Planned { .. }
+            | UpEvent::Reached { .. } => {}
+            UpEvent::Done => return Ok(all),
+            UpEvent::Failed { service, error } => {
+                let Some(at) = services.iter().position(|name| *name == service) else {
+                    return Err(ServiceError::conflict(error));
+                };
+                let failed = all.items[at].name.clone();
+                all.items
+                    .iter_mut()
+                    .filter(|item| item.done.is_none())
+                    .for_each(|item| item.blocked_by = Some(failed.clone()));
+                all.items[at] =
+                    JobReport { job: all.items[at].job, ..JobReport::failed(failed, error) };
+                return Ok(all);
+            }
+        }
     }
 }

@@ -153,11 +153,7 @@ impl Conversion {
             bytes = bytes.saturating_add(size.filter(|_| step.is_inward).unwrap_or_default().bytes);
         }
         let copies = this.request.copies.unwrap_or(1);
-        let groups =
-            Vec::from_iter(this.request.services.values().flat_map(|own| own.spec.groups.clone()));
-        // External volumes follow the project volume.
-        let has_external = this.request.prerequisites.volumes.iter().any(|volume| volume.external);
-        let stays_home = has_external || groups.iter().any(|group| group.depends_on_its_node());
+        let (groups, stays_home) = super::storage::volume_users(&this.request);
         projects
             .reserve(
                 principal,

@@ -20,6 +20,9 @@ use crate::host::paths::is_provided;
 use crate::jobs::host_needs;
 use crate::store::Reader;
 
+/// Reads the status of the backups, which are not below this module.
+pub(crate) type Backups = fn(&Core, WallTime) -> BackupStatus;
+
 pub(super) fn of_jobs(core: &Core, only: Option<NodeId>, planned: &Planned) -> Impact {
     let nodes = core.state().nodes().filter(|(node, _)| only.is_none_or(|only| only == **node));
     let mut items = Vec::from_iter(nodes.map(|(node, card)| NodeImpact {
@@ -95,6 +98,7 @@ pub(crate) fn conditions(reader: Reader<'_>) -> Vec<Condition> {
             "",
         )
         .in_namespace(&project.namespace)
+        .in_project(Some(&project.name))
         .due_to(lost.collect());
         let is_planned =
             verdict.pending || core.state().nodes().any(|(_, card)| card.cordoned && !card.witness);
@@ -108,7 +112,7 @@ impl Projects {
         &self,
         principal: &Principal,
         query: ImpactQuery,
-        backups: fn(&Core, WallTime) -> BackupStatus,
+        backups: Backups,
     ) -> Result<Impact, ServiceError> {
         let (caller, planned) = (principal.clone(), self.with_answers(Planned::default()).await?);
         let read = move |reader @ Reader { core, now, .. }: Reader<'_>| {

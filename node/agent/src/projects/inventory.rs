@@ -1,5 +1,7 @@
 //! Reads what the cluster has of a Compose project, whichever client made it.
 
+mod status;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_core::container::Provided;
@@ -36,6 +38,10 @@ impl ProjectName {
             )));
         }
         Ok(Self { namespace, name: name.to_owned() })
+    }
+
+    pub(super) fn qualified(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
     }
 
     /// All that have a job.
@@ -140,6 +146,7 @@ impl ProjectName {
             revision: record.history.number(),
             guard: record.guard,
             verdict: None,
+            status: None,
             namespace: self.namespace.clone(),
             home,
             home_name,

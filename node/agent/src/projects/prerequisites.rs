@@ -154,17 +154,8 @@ impl Projects {
                 )
                 .await?;
         }
-        if all.iter().any(|it| it.name == name) {
-            return Ok(());
-        }
-        if wanted.external {
-            let complaint = Complaint::new(
-                "no_such_volume",
-                format!("the external volume {} does not exist", wanted.name),
-            );
-            return Err(ServiceError::invalid(
-                complaint.hint("create it with `starling volume create`"),
-            ));
+        if wanted.external || all.iter().any(|it| it.name == name) {
+            return check_external(principal, wanted, &all);
         }
         let owner = Principal { namespace: Some(namespace), ..principal.clone() };
         self.containers
@@ -201,6 +192,22 @@ impl Projects {
             .then_some(())
             .ok_or(error)
     }
+}
+
+/// Refuses an external volume that does not exist.
+pub(super) fn check_external(
+    principal: &Principal,
+    wanted: &NeededVolume,
+    all: &[VolumeView],
+) -> Result<(), ServiceError> {
+    let (namespace, name) = starling_api::volumes::parse_name(&principal.qualify(&wanted.name))
+        .map_err(ServiceError::invalid)?;
+    if all.iter().any(|own| own.namespace == namespace && own.name == name) {
+        return Ok(());
+    }
+    let message = format!("the external volume {} does not exist", wanted.name);
+    let complaint = Complaint::new("no_such_volume", message);
+    Err(ServiceError::invalid(complaint.hint("create it with `starling volume create`")))
 }
 
 /// A conversion restarts the users of a volume, so it leaves those of other jobs alone.

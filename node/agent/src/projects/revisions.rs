@@ -1,24 +1,25 @@
-//! Commits a request as the next revision of its project, and reads the history.
+//! Commits a request as the next revision of its project.
 
 mod cutover;
 pub(super) mod entrances;
 pub(crate) mod follow;
 mod observed;
+mod reading;
 pub(crate) mod resume;
 pub(super) mod rollback;
 pub(super) mod rollout;
 pub(crate) mod safeguards;
 mod trial;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gossip_core::spec::reference;
 use starling_api::file::checkout::Origin;
 use starling_api::file::project::{ProjectJob, ProjectRecord, Replace, ServiceRequest, UpRequest};
 use starling_api::file::revision::{
-    Author, Content, Definition, DeployedConfig, Guard, GuardChange, History, RevisionList,
-    RevisionView, Rollout, SavedData, Source, Stage, Step, fingerprint,
+    Author, Content, Definition, Guard, GuardChange, History, RevisionView, Rollout, SavedData,
+    Source, Stage, Step, fingerprint,
 };
 use starling_api::objects::Base64;
 use starling_api::types::Complaint;
@@ -100,6 +101,19 @@ pub(super) struct Draft {
 }
 
 impl Draft {
+    /// Whether only the text of its file differs, as after a new comment. That restarts nothing.
+    fn is_rewording(&self) -> bool {
+        !self.is_change && self.next.file.is_some() && self.next.file != self.current.file
+    }
+
+    fn makes_revision(&self) -> bool {
+        self.is_change || self.is_rewording()
+    }
+
+    pub(super) fn changes(&self) -> Vec<String> {
+        self.next.changes_since(&self.current)
+    }
+
     /// Refuses a request that was made without knowing of another source's revision.
     fn check_parent(
         &self,
@@ -111,12 +125,16 @@ impl Draft {
         let mut later =
             revisions.filter(|each| request.parent.is_some_and(|parent| each.number > parent));
         let conflicts = |other: &Source| match (own, other) {
-            (Source::Rollback { .. } | Source::Guard { .. } | Source::Images, _) => true,
+            (Source::Rollback { .. } | Source::Guard { .. } | Source::Images | Source::Api, _) => {
+                true
+            }
             (_, Source::Commands | Source::DockerCompose | Source::Existing) => false,
             // One checkout may deploy its services in parallel.
             _ => own != other || self.current.copies != self.next.copies,
         };
-        match later.rfind(|revision| conflicts(&revision.author.source)).filter(|_| self.is_change)
+        match later
+            .rfind(|revision| conflicts(&revision.author.source))
+            .filter(|_| self.makes_revision())
         {
             Some(other) => Err(changed_before(project).because(format!(
                 "revision {} came from {} meanwhile",
@@ -282,7 +300,7 @@ impl Projects {
             let (history, mut chunks, mut changes) = (&mut record.history, Vec::new(), None);
             // An earlier attempt may have been stored without an answer.
             let mut makes = history.rollout(conversion.id).and_then(|own| own.makes);
-            if draft.is_change {
+            if draft.makes_revision() {
                 let (Draft { current, next, .. }, source) = (&draft, purpose.source(request));
                 safeguards.apply(project, history)?;
                 history.cancel(|service| current.version_of(service) != next.version_of(service));
@@ -353,81 +371,6 @@ impl Projects {
             cutover: None,
             awaits_files: request.has_files,
         }
-    }
-
-    /// The record with all changes so far, or else as this node has it, with a warning.
-    async fn latest(
-        &self,
-        project: &ProjectName,
-    ) -> Result<(Arc<ProjectRecord>, Vec<String>), ServiceError> {
-        let warning = self.catch_up(project, false).await.err().map(|error| {
-            format!(
-                "{} may lack later revisions: {}",
-                self.agent.facts.name,
-                error.complaint().message
-            )
-        });
-        Ok((self.agent.project(project).await?, Vec::from_iter(warning)))
-    }
-
-    pub(crate) async fn project_history(
-        &self,
-        principal: &Principal,
-        name: &str,
-    ) -> Result<RevisionList, ServiceError> {
-        let project = ProjectName::parse(principal, name)?;
-        let (record, mut warnings) = self.latest(&project).await?;
-        let (history, mut items) = (&record.history, Vec::new());
-        let all = history
-            .revisions
-            .iter()
-            .map(|revision| contents::read(&self.agent, &project, revision));
-        for (revision, content) in
-            history.revisions.iter().zip(futures::future::join_all(all).await)
-        {
-            let changes =
-                content.map_err(|error| warnings.push(error.one_line())).map(|own| own.changes);
-            items.push(history.view(revision, changes.unwrap_or_default()));
-        }
-        let id = history.current().map(|_| format!("{:08x}", history.id));
-        Ok(RevisionList { id, items, warnings })
-    }
-
-    pub(crate) async fn deployed_config(
-        &self,
-        principal: &Principal,
-        name: &str,
-    ) -> Result<DeployedConfig, ServiceError> {
-        let project = ProjectName::parse(principal, name)?;
-        let (record, mut warnings) = self.latest(&project).await?;
-        let mut definition =
-            self.definition(&project, &record).await?.ok_or_else(|| not_deployed(&project))?;
-        // A rollout that has failed, or is under way, has left some services at an earlier revision.
-        let (_, Observed { services, .. }) = self.observe(&project).await?;
-        let runs = |definition: &Definition, name: &String| {
-            let own = definition.services.get(name);
-            own.is_some_and(|own| {
-                fingerprint(&own.spec, definition.home.node) == services[name].fingerprint
-            })
-        };
-        let mut behind =
-            BTreeSet::from_iter(services.keys().filter(|name| !runs(&definition, name)));
-        for revision in record.history.revisions.iter().rev().skip(1) {
-            if behind.is_empty() {
-                break;
-            }
-            let mut earlier = contents::read(&self.agent, &project, revision).await?.definition;
-            for name in Vec::from_iter(behind.extract_if(.., |name| runs(&earlier, name))) {
-                definition.services.extend(earlier.services.remove_entry(name));
-                warnings.push(format!(
-                    "{name} still runs revision {}, and is shown so",
-                    revision.number
-                ));
-            }
-        }
-        let mut config = definition.deployed(&project.name, record.history.number());
-        config.warnings.extend(warnings);
-        Ok(config)
     }
 
     /// The current job of each service that has one.

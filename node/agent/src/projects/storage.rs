@@ -6,7 +6,7 @@ use gossip_core::container::{MountOptions, MountSpec, ProjectVolume};
 use gossip_core::id::{ContentHash, NodeId};
 use gossip_core::spec::{GroupSpec, JobSpec, Program};
 use starling_api::file::project::{
-    ActionRequest, ProjectJob, ProjectRecord, ServiceRequest, inherited_volumes,
+    ActionRequest, ProjectJob, ProjectRecord, ServiceRequest, UpRequest, inherited_volumes,
 };
 use starling_api::file::storage::{self, Layout, Original, Part, Parts, Reservation};
 use starling_api::types::Complaint;
@@ -50,7 +50,42 @@ pub fn deployed_volume(
     Some(gossip_core::volume::mount_name(&name))
 }
 
+/// The groups that a new project volume is placed for, and whether they keep it on the home node.
+pub(super) fn volume_users(request: &UpRequest) -> (Vec<GroupSpec>, bool) {
+    let groups = Vec::from_iter(request.services.values().flat_map(|own| own.spec.groups.clone()));
+    // External volumes follow the project volume.
+    let has_external = request.prerequisites.volumes.iter().any(|volume| volume.external);
+    let stays_home = has_external || groups.iter().any(GroupSpec::depends_on_its_node);
+    (groups, stays_home)
+}
+
+fn primary(home: NodeId, (groups, stays_home): (Vec<GroupSpec>, bool)) -> Primary {
+    if stays_home { Primary::Preferably(home) } else { Primary::Spread(home, groups) }
+}
+
 impl Projects {
+    /// The name of the node that would get the project volume, unless that exists or is not needed.
+    pub(super) async fn predict_primary(
+        &self,
+        project: &ProjectName,
+        request: &UpRequest,
+    ) -> Result<Option<String>, ServiceError> {
+        let (name, copies) = (project.volume(), request.copies.unwrap_or(1));
+        if copies == 1 || self.volumes.find_volume(&name).await?.is_some() {
+            return Ok(None);
+        }
+        let wanted = ReplicationRequest {
+            copies: Some(copies),
+            size: Some(SMALL_BYTES),
+            ..ReplicationRequest::default()
+        };
+        let Some(wanted) = wanted.over(None).map_err(ServiceError::invalid)? else {
+            return Ok(None);
+        };
+        let primary = primary(request.home.node, volume_users(request));
+        self.volumes.predict_primary(name, wanted, primary).await
+    }
+
     pub(super) async fn layout(&self, project: &ProjectName) -> Result<Layout, ServiceError> {
         let project = project.clone();
         Ok(self.agent.store.read(move |reader| project.layout(reader)).await?)
@@ -213,11 +248,7 @@ impl Projects {
                 self.volumes.changeable(principal, &name).await?;
                 let forget = |record: &mut ProjectRecord| record.storage.layout = Layout::default();
                 self.agent.change_project(principal, project, forget).await?;
-                let primary = if stays_home {
-                    Primary::Preferably(home)
-                } else {
-                    Primary::Spread(home, groups)
-                };
+                let primary = primary(home, (groups, stays_home));
                 self.volumes.declare_replication(principal, &name, request, primary).await
             }
         };

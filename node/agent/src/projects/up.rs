@@ -30,7 +30,32 @@ use crate::network::check_lans;
 use crate::objects::projects::changed_before;
 use crate::objects::references::check_references;
 
+/// What an `up` would do.
+pub(super) struct Preview {
+    pub(super) changes: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// The name of the node that would get a new project volume.
+    pub(super) primary: Option<String>,
+}
+
 impl Projects {
+    /// Refuses what `project_up` would, and waits for no cutover.
+    pub(super) async fn preview(
+        &self,
+        principal: &Principal,
+        project: &ProjectName,
+        mut request: UpRequest,
+    ) -> Result<Preview, ServiceError> {
+        check_request(project, &request)?;
+        self.catch_up(project, false).await?;
+        self.check_no_cutover(project).await?;
+        let (draft, mut warnings) =
+            Box::pin(self.review(principal, project, &mut request, &Purpose::Up)).await?;
+        warnings.extend(self.guard_warnings(project, &draft, &request).await?);
+        let primary = self.predict_primary(project, &request).await?;
+        Ok(Preview { changes: draft.changes(), warnings, primary })
+    }
+
     /// What can be refused without a change is refused by this call. The rest is reported as it happens.
     pub(crate) async fn project_up(
         &self,
@@ -157,9 +182,7 @@ impl Projects {
         project: &ProjectName,
         request: &UpRequest,
     ) -> Result<Vec<String>, ServiceError> {
-        let view = self
-            .inspect_project(principal, &format!("{}/{}", project.namespace, project.name))
-            .await?;
+        let view = self.inspect_project(principal, &project.qualified()).await?;
         let specs = Vec::from_iter(request.services.values().map(|service| &service.spec));
         let mut start = Start::of(&view, &request.home, &specs, &request.parts);
         start.is_import = request.is_imported;
@@ -205,6 +228,9 @@ impl Projects {
         );
         let volumes =
             Arc::new(self.volumes.list_volumes(principal, VolumesQuery::default()).await?.items);
+        for wanted in request.prerequisites.volumes.iter().filter(|volume| volume.external) {
+            super::prerequisites::check_external(principal, wanted, &volumes)?;
+        }
         let orphans = deployed.iter().filter(|job| request.orphans.contains(&job.service));
         let orphans = Vec::from_iter(orphans.map(|job| job.spec.reference()));
         let mut warnings = Vec::new();

@@ -31,7 +31,8 @@ impl Service {
             .look(move |core, now| {
                 let nodes = core.node_views(now.moment);
                 let ready = || nodes.iter().filter(|node| node.state == "ready");
-                let jobs = core.job_views();
+                let mut jobs = core.job_views();
+                jobs.retain(|job| caller.sees(&job.namespace));
                 let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
                 let removed = core.own_removal().map(|removal| removed_by(core, removal));
                 warnings.extend(crate::volumes::problems::retired_notices(core, &caller));

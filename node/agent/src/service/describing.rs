@@ -133,7 +133,7 @@ fn as_known(core: &Core, node: NodeId) -> Described {
 /// What goes on although the node is emptied.
 fn staying(core: &Core, leaves_files: bool, moves_volumes: bool) -> Vec<String> {
     let (mut keeping, mut batches) = (Vec::new(), Vec::new());
-    let (mut tied, mut stopping) = (Vec::new(), Vec::new());
+    let (mut tied, mut stopping, mut once) = (Vec::new(), Vec::new(), Vec::new());
     for it in core.allocations().values().filter(|it| it.stop.is_none()) {
         let slot = &it.claim.slot;
         let Some(spec) = core.state().spec(&it.generation.spec) else { continue };
@@ -146,6 +146,8 @@ fn staying(core: &Core, leaves_files: bool, moves_volumes: bool) -> Vec<String> 
             && !(leaves_files || moves_volumes)
         {
             keeping.push(name);
+        } else if starling_core::policy::once::is_irreplaceable(spec) && !leaves_files {
+            once.push(name);
         } else if spec.kind == JobKind::Batch {
             batches.push(name);
         }
@@ -164,6 +166,12 @@ fn staying(core: &Core, leaves_files: bool, moves_volumes: bool) -> Vec<String> 
                 "tasks that mount a path of the node cannot move, and {fate} ({tasks})"
             ));
         }
+    }
+    if !once.is_empty() {
+        notices.push(format!(
+            "Compose services without `restart` would not start again, and keep running here ({})",
+            few(once).join(", ")
+        ));
     }
     if !batches.is_empty() {
         notices.push(format!("{} may keep running until the deadline", few(batches).join(", ")));

@@ -10,13 +10,14 @@
 pub(crate) mod filter;
 mod follower;
 mod relay;
+mod search;
 mod starting;
 pub(crate) mod starts;
 
 use gossip_core::id::JobId;
 use starling_api::access::Role;
 use starling_api::query::{FollowQuery, LogQuery};
-use starling_api::types::LogItem;
+use starling_api::types::{Complaint, LogItem};
 use starling_core::Core;
 
 use self::filter::Filter;
@@ -29,6 +30,9 @@ use crate::error::ServiceError;
 use crate::jobs::spot::Which;
 use crate::jobs::{self, find};
 
+/// Each remote task takes a stream of the connection to its node.
+const MERGED_JOBS_MAX: usize = 48;
+const TAILED_RUNS_MAX: usize = 3;
 const NOT_KEPT: &str = "the output is not kept, because the log driver is none";
 
 /// One allocation's output.
@@ -59,16 +63,20 @@ impl Service {
             find::reference(&service.parts.jobs, (principal, Role::Viewer), &text, query.exact)
                 .await?;
         let job = jobs::written_by(&service.parts.jobs, job).await?;
-        let is_whole = !(query.exact || query.previous || query.last) && query.tail.is_none();
+        let is_whole = !(query.exact || query.previous || query.last)
+            && (query.tail.is_none() || query.earlier);
         let mut earlier =
             self.parts.agent.store.look(move |core, _| core.state().runs(&job)).await?;
         earlier.retain(|run| is_whole && *run != job);
+        if query.tail.is_some() {
+            earlier.drain(..earlier.len().saturating_sub(TAILED_RUNS_MAX));
+        }
         let sidecar = part.as_ref().and_then(|part| part.sidecar.clone());
         let is_hidden = logging(&service, job, sidecar).await? != Logging::Kept;
         let filter = Filter::of(&query)?;
         let filter = if is_hidden { filter.without_output() } else { filter };
         let wish = if query.follow && filter.can_follow() { Wish::Follow } else { Wish::Past };
-        Ok(answer(service, |service, lines| {
+        let all = answer(service, |service, lines| {
             if is_hidden {
                 lines.item_if_room(&LogItem::notice(NOT_KEPT.to_owned()));
             }
@@ -76,7 +84,29 @@ impl Service {
             (follower.part, follower.earlier) = (part, earlier);
             (follower.tail, follower.filter) = (query.tail, filter);
             follower
-        }))
+        });
+        Ok(match query.search.filter(|text| !text.is_empty()) {
+            Some(text) => search::matching(all, &text),
+            None => all,
+        })
+    }
+
+    /// The logs of a project's services, in the order in which they arrive.
+    pub async fn read_project_logs(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: LogQuery,
+    ) -> Result<ByteStream, ServiceError> {
+        principal.authorize(Role::Viewer, "read_project_logs")?;
+        let jobs = self.parts.projects.service_jobs(principal, name).await?;
+        if jobs.len() > MERGED_JOBS_MAX {
+            let message = format!("the logs of at most {MERGED_JOBS_MAX} services can be merged");
+            let complaint = Complaint::new("too_large", message).hint("choose one service");
+            return Err(ServiceError::invalid(complaint));
+        }
+        let open = jobs.iter().map(|job| self.read_logs(principal, job.to_string(), query.clone()));
+        Ok(Box::pin(futures::stream::select_all(futures::future::try_join_all(open).await?)))
     }
 
     /// `GET /v1/jobs/{job}/follow`.

@@ -34,6 +34,7 @@ impl Service {
         query: NodesQuery,
     ) -> Result<Listing<NodeView>, ServiceError> {
         principal.authorize(Role::Viewer, "list_nodes")?;
+        let caller = principal.clone();
         let mut listing = self
             .parts
             .agent
@@ -42,6 +43,13 @@ impl Service {
                 let mut items = core.node_views(now.moment);
                 if query.all {
                     items.extend(core.former_node_views(now.moment));
+                }
+                for view in items.iter_mut().filter(|_| caller.namespace.is_some()) {
+                    let claims = core.state().held_by(&view.id);
+                    let specs =
+                        claims.filter_map(|claim| core.state().spec(&claim.generation.spec));
+                    let own = specs.filter(|spec| caller.sees(&spec.namespace)).count();
+                    view.tasks = own.try_into().unwrap_or(u32::MAX);
                 }
                 Listing { items, as_of: wall_now(), view: core.freshness(now.moment) }
             })

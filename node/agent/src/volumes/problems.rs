@@ -47,7 +47,9 @@ pub(crate) fn conditions(core: &Core) -> Vec<Condition> {
         let name = volume.reference();
         let hint = format!("see `starling volume inspect {name}`");
         let of = |code, warning| {
-            Condition::of_warning(code, &name, warning, &hint).in_namespace(&volume.namespace)
+            Condition::of_warning(code, &name, warning, &hint)
+                .in_namespace(&volume.namespace)
+                .in_project(starling_api::file::storage::project_of(&volume.name))
         };
         let missing = volume.copies.iter().filter(|copy| copy.state == CopyRole::Missing);
         all.extend(missing.filter_map(|copy| {

@@ -225,29 +225,6 @@ impl Project {
         model
     }
 
-    /// Loads a file that is sent as text. It can refer to no other file.
-    pub fn of_text(
-        text: &str,
-        name: Option<String>,
-        variables: Variables,
-    ) -> Result<Self, Complaint> {
-        if text.len() > FILE_BYTES_MAX {
-            return Err(invalid("it is larger than 1 MiB").hint("split it into several projects"));
-        }
-        // This directory gives the project no name, and holds no path of a node.
-        let path = PathBuf::from("compose.yaml");
-        let options = Options {
-            files: vec![path.clone()],
-            directory: "/-".into(),
-            name,
-            variables,
-            ..Options::default()
-        };
-        Self::load(&options, &|wanted, _| {
-            (wanted == path).then(|| text.into()).ok_or(io::ErrorKind::NotFound.into())
-        })
-    }
-
     /// What each enabled service waits for.
     pub fn dependencies(&self) -> BTreeMap<String, Dependencies> {
         let one = |(other, how): (&String, &Value)| {

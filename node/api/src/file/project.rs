@@ -2,6 +2,7 @@
 
 pub mod follow;
 mod record;
+pub mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use starling_core::view::{JobView, TaskView};
 pub use self::record::{ProjectRecord, StorageRecord};
 use super::checkout::{Checkout, Origin};
 use super::resources::{Prerequisites, ProfileNeeds};
-use super::revision::{Guard, GuardChange, Model, RevisionView, RollbackPlan};
+use super::revision::{Guard, GuardChange, Model, RevisionView, RollbackPlan, SourceFile};
 use super::storage::{Layout, Parts};
 use crate::deploy::JobReport;
 use crate::types::Complaint;
@@ -111,6 +112,9 @@ pub struct ProjectSummary {
     /// Only in a list, and for a project that runs.
     #[serde(default)]
     pub verdict: Option<crate::types::impact::Verdict>,
+    /// Only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<status::ProjectStatus>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -364,6 +368,9 @@ pub struct UpRequest {
     /// Whether the caller will deliver edited files at the event `awaits-files`, after the checkpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_files: bool,
+    /// Set by the agent for a file that it has got as text.
+    #[serde(skip)]
+    pub file: Option<SourceFile>,
 }
 
 impl UpRequest {
@@ -388,6 +395,7 @@ impl UpRequest {
             force: false,
             guard: None,
             has_files: false,
+            file: None,
         }
     }
 

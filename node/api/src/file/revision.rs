@@ -11,6 +11,7 @@ mod definition;
 mod deployed;
 mod guard;
 mod rollout;
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub use self::definition::{Definition, Digest, Model, Section, Service, fingerpr
 pub use self::deployed::DeployedConfig;
 pub use self::guard::Submitter;
 pub use self::rollout::{ConversionPlan, Rollout, Step};
+pub use self::source::{ProjectFile, RevisionQuery, SourceFile};
 use super::project::Condition;
 use crate::types::Complaint;
 
@@ -129,6 +131,9 @@ pub struct Revision {
     /// Whether a service can run only on the home node.
     pub needs_home: bool,
     pub has_failed: bool,
+    /// Why its rollout has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     pub is_rolled_back: bool,
     /// Why it has failed its trial.
     #[serde(default)]
@@ -185,9 +190,12 @@ impl History {
         (0..=u8::MAX).find(is_free).unwrap_or_default()
     }
 
-    pub fn set_failed(&mut self, number: u64, has_failed: bool) {
-        let own = self.revisions.iter_mut().filter(|revision| revision.number == number);
-        own.for_each(|revision| revision.has_failed = has_failed);
+    /// Records how a rollout of the revision has ended.
+    pub fn set_failure(&mut self, number: u64, failure: Option<&str>) {
+        if let Some(own) = self.get_mut(number) {
+            own.has_failed = failure.is_some();
+            own.failure = failure.map(|why| format!("{why:.400}"));
+        }
     }
 
     /// Marks all revisions that run what the current one does.
@@ -208,6 +216,7 @@ impl History {
             has_containers: definition.services.values().any(Service::is_container),
             needs_home: definition.needs_home(),
             has_failed: false,
+            failure: None,
             is_rolled_back: false,
             rejection: None,
             was_interrupted: false,
@@ -297,6 +306,8 @@ impl History {
             state,
             changes,
             rejection: revision.rejection.clone(),
+            failure: revision.failure.clone(),
+            checkpoint: revision.data.as_ref().map(|data| data.time.0),
         }
     }
 }
@@ -331,6 +342,12 @@ pub struct RevisionView {
     pub changes: Vec<String>,
     /// Why it has failed its trial.
     pub rejection: Option<String>,
+    /// Why its rollout has failed.
+    #[serde(default)]
+    pub failure: Option<String>,
+    /// When the data was saved that a rollback to it can restore, in milliseconds.
+    #[serde(default)]
+    pub checkpoint: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -368,4 +385,7 @@ pub struct RollbackPlan {
     pub checkpoint: Option<WallTime>,
     /// The data that is not in the project volume.
     pub unsaved: BTreeSet<String>,
+    /// What differs from the current revision.
+    #[serde(default)]
+    pub changes: Vec<String>,
 }

@@ -27,6 +27,11 @@ pub fn check_copies(copies: u64) -> Result<u8, Complaint> {
     })
 }
 
+/// The project of a project volume, unless its name was too long for that.
+pub fn project_of(volume: &str) -> Option<&str> {
+    volume.strip_suffix(ProjectVolume::SUFFIX)
+}
+
 pub fn volume_name(project: &str) -> String {
     super::compose::shortened(project, crate::volumes::NAME_BYTES_MAX - ProjectVolume::SUFFIX.len())
         + ProjectVolume::SUFFIX

@@ -262,6 +262,11 @@ impl Core {
         self.cluster.is_lost(node)
     }
 
+    /// Whether a node is lost, or overdue.
+    pub fn is_silent(&self, node: &NodeId, now: Moment) -> bool {
+        self.view().is_silent(node, now)
+    }
+
     /// Whether a peer may have records from a time when this node was off or cut off from it.
     pub fn is_behind(&self, node: &NodeId, now: Moment) -> bool {
         self.cluster.contact().is_behind(node, now)

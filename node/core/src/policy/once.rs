@@ -15,6 +15,11 @@ use gossip_core::spec::{JobKind, JobSpec, OnLoss};
 use super::volumes::copies::Volume;
 use crate::cluster::Cluster;
 
+/// Whether it is a Compose service that no node would start again. A drain therefore leaves it running.
+pub fn is_irreplaceable(spec: &JobSpec) -> bool {
+    spec.runs_once() && spec.project_service().is_some()
+}
+
 /// The members, and the one that decides between two halves of them.
 #[derive(Clone, Debug)]
 pub struct Sides {

@@ -42,8 +42,8 @@ pub fn attribute(problems: &mut [Problem], conditions: &[Condition]) {
     for failure in failures {
         let direct =
             conditions.iter().filter(|condition| condition.suspects.contains(&failure.subject));
-        let project = |condition: &Condition| {
-            condition.project.clone().zip(condition.problem.namespace.clone())
+        let project = |Condition { problem, .. }: &Condition| {
+            problem.job.and(problem.project.clone()).zip(problem.namespace.clone())
         };
         let projects: BTreeSet<_> = direct.clone().filter_map(project).collect();
         // A project's other services usually fail because one of them is down.

@@ -212,9 +212,15 @@ impl View<'_> {
                 spec.reference(),
                 self.why_open(spec, &slot)
             );
-            condition(Code::JobWaiting, (job, spec), cause)
-                .of_part(slot.index.to_string())
-                .due_to(self.awaited_nodes(&slot))
+            // A Compose service without a restart policy is a batch job, but an application is down.
+            let is_service = spec.project_service().is_some();
+            condition(
+                if is_service { Code::TaskPending } else { Code::JobWaiting },
+                (job, spec),
+                cause,
+            )
+            .of_part(slot.index.to_string())
+            .due_to(self.awaited_nodes(&slot))
         })
     }
 

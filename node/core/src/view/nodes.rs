@@ -28,9 +28,7 @@ impl View<'_> {
     /// How fresh this node's view is.
     pub(crate) fn freshness(self, now: Moment) -> Freshness {
         let nodes: Vec<_> = self.cluster.state().nodes().collect();
-        let silent = nodes.iter().filter(|(id, _)| {
-            self.cluster.is_lost(id) || self.cluster.liveness().is_overdue(id, now)
-        });
+        let silent = nodes.iter().filter(|(id, _)| self.is_silent(id, now));
         let silent: Vec<_> = silent
             .map(|(id, card)| {
                 let seconds = self.cluster.silence(id, now).map_or(0, |silence| silence.as_secs());
@@ -41,6 +39,10 @@ impl View<'_> {
         let known = count(nodes.len());
         let peer = self.cluster.node_name(&self.cluster.me());
         Freshness { peer, heard: known.saturating_sub(count(silent.len())), known, silent }
+    }
+
+    pub(crate) fn is_silent(self, node: &NodeId, now: Moment) -> bool {
+        self.cluster.is_lost(node) || self.cluster.liveness().is_overdue(node, now)
     }
 
     /// All nodes, by name.

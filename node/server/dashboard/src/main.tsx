@@ -2,7 +2,7 @@
 
 import { render } from "preact";
 import { token } from "./api/client";
-import { redeemLoginLink } from "./api/session";
+import { redeemLoginLink, requestLogin } from "./api/session";
 import { LoginPage } from "./pages/login";
 import { Shell } from "./shell";
 import { useStore } from "./store";
@@ -14,4 +14,5 @@ function App() {
 
 addEventListener("hashchange", redeemLoginLink);
 await redeemLoginLink();
+requestLogin();
 render(<App />, document.getElementById("app") ?? document.body);

@@ -2,20 +2,24 @@
 
 import { useEffect, useRef } from "preact/hooks";
 import { type Resource, refreshAll, usePoll } from "./api/poll";
-import { IdentityContext, logOut, useHasRole } from "./api/session";
+import { IdentityContext, logOut, StatusContext, useHasRole } from "./api/session";
 import type { Identity, Status } from "./api/types";
-import { Loaded } from "./components/feedback";
+import { Loaded, Warning } from "./components/feedback";
+import { Freshness, isStale } from "./components/freshness";
 import { Logo } from "./components/layout";
 import { Toast } from "./components/toast";
+import { deleteDrafts, hasDrafts } from "./drafts";
 import * as format from "./format";
 import { CurrentPage } from "./pages";
 import { PartitionNotice } from "./pages/overview/health";
 import { href, useRoute } from "./router";
+import { useStore } from "./store";
 
 const IDENTITY_POLL_MS = 60_000;
 
 const SECTIONS = [
   "Jobs",
+  "Maintenance",
   "Frameworks",
   "Networks",
   "Volumes",
@@ -26,7 +30,7 @@ const SECTIONS = [
   "Events",
 ];
 /** These cover the whole cluster, so the agent refuses them to a namespaced token. */
-const CLUSTER_SECTIONS = ["Backups", "Images", "Conflicts", "Events"];
+const CLUSTER_SECTIONS = ["Maintenance", "Backups", "Images", "Conflicts", "Events"];
 
 function Navigation({ identity }: { identity?: Identity }) {
   const [section = "nodes"] = useRoute().path;
@@ -34,7 +38,10 @@ function Navigation({ identity }: { identity?: Identity }) {
   if (useHasRole("deployer")) labels.push("Deploy");
   return (
     <nav aria-label="Main">
-      <a href={href([])} aria-current={section === "nodes" ? "page" : undefined}>
+      <a
+        href={href([])}
+        aria-current={["nodes", "projects"].includes(section) ? "page" : undefined}
+      >
         Overview
       </a>
       {labels.map((label) => {
@@ -58,12 +65,19 @@ function OfflineNotice({ status }: { status: Resource<Status> }) {
   );
 }
 
+function logOutAndForget(identity?: Identity): void {
+  if (hasDrafts(identity) && !confirm("Logging out deletes your drafts from this browser.")) return;
+  deleteDrafts(identity);
+  logOut();
+}
+
 export function Shell() {
   const identity = usePoll<Identity>("/whoami", IDENTITY_POLL_MS);
   const status = usePoll<Status>("/status");
   const main = useRef<HTMLElement>(null);
 
   const isOffline = status.error?.isOffline ?? false;
+  const isOld = useStore(isStale);
   useEffect(() => (isOffline ? refreshAll : undefined), [isOffline]);
 
   // Moves the focus as a page load would. The tabs of one page keep it.
@@ -87,8 +101,8 @@ export function Shell() {
           <Navigation identity={identity.data} />
           <div class="account">
             {identity.data && (
-              <p data-testid="identity">
-                {identity.data.name}
+              <p data-testid="identity" title={identity.data.name}>
+                <span>{identity.data.name}</span>
                 <span class="muted">
                   {identity.data.role}
                   {identity.data.namespace && ` in ${identity.data.namespace}`}
@@ -96,16 +110,26 @@ export function Shell() {
                 </span>
               </p>
             )}
-            <button type="button" name="logout" onClick={logOut}>
+            <button type="button" name="logout" onClick={() => logOutAndForget(identity.data)}>
               Log out
             </button>
           </div>
         </header>
-        <main ref={main} tabIndex={-1}>
+        <main ref={main} tabIndex={-1} class={isOffline || isOld ? "stale" : undefined}>
+          <Freshness />
           {isOffline && <OfflineNotice status={status} />}
+          {!isOffline && isOld && (
+            <Warning>
+              <strong data-testid="stale">
+                This page is out of date, because the agent is slow to answer.
+              </strong>
+            </Warning>
+          )}
           {!isOffline && status.data && <PartitionNotice status={status.data} />}
           {(identity.data || !isOffline) && (
-            <Loaded resource={identity}>{() => <CurrentPage key={page} status={status} />}</Loaded>
+            <StatusContext.Provider value={status}>
+              <Loaded resource={identity}>{() => <CurrentPage key={page} />}</Loaded>
+            </StatusContext.Provider>
           )}
           <Toast />
         </main>

@@ -87,6 +87,8 @@ test("an admin runs, verifies and restores a backup, and a viewer sees its statu
     await dashboard.button("cancel").click();
     await expect(dashboard.problem("backup_damaged")).toBeVisible();
     await expect(status.locator("[data-state=damaged]")).toBeVisible();
+    await expect(dashboard.rows("Backups").locator("[data-state=damaged]")).toHaveCount(1);
+    await expect(dashboard.rows("Last good backups").filter({ hasText: "ledger" })).toHaveCount(0);
   });
 
   await n1.cli(["backup", "disable"]);

@@ -3,19 +3,6 @@ import { imagesOf, tasksOf } from "../src/pages/job/spec";
 import { service, until } from "./support/cluster";
 import { expect, test } from "./support/fixtures";
 
-const COMPOSE = `services:
-  db:
-    image: sleeper:1
-    command: [/bin/sleep, 1h]
-    network_mode: none
-    stop_grace_period: 0s
-    environment:
-      PASSWORD: \${DB_PASSWORD}
-      REGION: \${REGION}
-    volumes: [data:/data]
-volumes:
-  data:`;
-
 test("a service is edited, and rolled back to a chosen version", async ({
   dashboard,
   page,
@@ -83,6 +70,25 @@ test("a container gets another image, and its removal names the data that it del
   await expect(page.locator(".facts")).toContainText("sleeper:2");
   expect((await image())?.id).not.toBe(before?.id);
 
+  await dashboard.go("/jobs/db/history");
+  await expect(dashboard.rows("Versions").first().locator("[data-heading=Changes]")).toHaveText(
+    "image",
+  );
+  for (const target of ["sleeper:1", "sleeper:2"]) {
+    await expect(dashboard.rows("Versions").nth(1)).toContainText(target);
+    await cluster.waitForRollout("db");
+    await dashboard.go("/jobs");
+    await dashboard.go("/jobs/db/history");
+    await dashboard.button("rollback").click();
+    await expect(dashboard.dialog.locator("code")).toHaveText(target);
+    // The second rollback would bring back what the first one has left.
+    await expect(dashboard.dialog.locator(".warn")).toHaveCount(target === "sleeper:2" ? 1 : 0);
+    await dashboard.confirm();
+  }
+  await dashboard.button("scale").click();
+  await expect(dashboard.dialog.locator(".warn")).toContainText("records");
+  await dashboard.button("cancel").click();
+
   await dashboard.button("remove").click();
   await expect(dashboard.dialog).toContainText(/records.*\/scratch/);
   await dashboard.audit("dialog-remove");
@@ -98,58 +104,6 @@ test("a container gets another image, and its removal names the data that it del
 
   await cluster.n1.cli(["volume", "rm", "records"]);
   await cluster.n1.cli(["image", "rm", "--all-nodes", "--force", "sleeper:1", "sleeper:2"]);
-});
-
-test("a Compose project is deployed with variables, stopped, started and removed", async ({
-  dashboard,
-  page,
-  cluster,
-}) => {
-  await cluster.importSleeper("sleeper:1");
-  await dashboard.open("/deploy");
-  await dashboard.showPlan(COMPOSE);
-  await expect(page.getByRole("alert")).toBeVisible();
-  await expect(page.getByRole("alert")).not.toContainText("--");
-
-  await page.locator("[name=project]").fill("shop");
-  await dashboard.button("plan").click();
-  const warnings = page.getByTestId("warnings").locator("p");
-  await expect(warnings).toHaveText([/DB_PASSWORD/, /REGION/]);
-  const verdict = page.getByTestId("verdict");
-  const fix = "starling compose up --copies 2";
-  await expect(verdict.locator("code")).toHaveText(fix);
-  await dashboard.audit("deploy-warnings");
-
-  await page.locator("[name=variables]").fill("# comment\nDB_PASSWORD=a=b $c #d");
-  await expect(dashboard.button("apply")).toBeDisabled();
-  await dashboard.button("plan").click();
-  await dashboard.button("apply").click();
-  await expect(page.getByTestId("apply").locator("[data-outcome=started]")).toBeVisible();
-  await expect(warnings).toHaveText([/REGION/]);
-  await expect(verdict.locator("code")).toHaveText(fix);
-  const { spec } = await cluster.job("shop-db");
-  expect(tasksOf(spec)[0]?.env).toEqual({ PASSWORD: "a=b $c #d", REGION: "" });
-
-  await page.getByRole("link", { name: "shop-db" }).click();
-  await page.getByRole("link", { name: "shop", exact: true }).click();
-  await expect(dashboard.rows()).toHaveCount(1);
-  await expect(verdict).toContainText(/^shop .* n1.* shop-db/);
-  await expect(verdict.locator("code")).toHaveText(fix);
-  await expect(verdict).toContainClass("neutral");
-  await dashboard.audit("project");
-  await dashboard.act("stop");
-  await expect(dashboard.rows().locator("[data-state=stopped]")).toBeVisible();
-  await dashboard.act("start");
-  await expect(dashboard.rows().locator("[data-state=running]")).toBeVisible();
-  await page.getByRole("link", { name: "Update" }).click();
-  await expect(page.locator("[name=project]")).toHaveValue("shop");
-  await page.goBack();
-  await dashboard.act("remove");
-  await expect(cluster.job("shop-db")).rejects.toThrow("no_such_job");
-
-  // This fails if the removal deleted the volume.
-  await cluster.n1.cli(["volume", "rm", "shop_data"]);
-  await cluster.n1.cli(["image", "rm", "--all-nodes", "--force", "sleeper:1"]);
 });
 
 test("a secret is created in the token's namespace, and reaches a task unchanged", async ({

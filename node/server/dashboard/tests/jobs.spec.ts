@@ -130,7 +130,7 @@ test("long lists are paged, filtered and grouped by project", async ({
   await expect(dashboard.rows()).toHaveCount(6);
   await expect(dashboard.button("next")).toBeDisabled();
   await page.getByRole("link", { name: "shop" }).click();
-  await expect(dashboard.rows()).toHaveText([/cart/]);
+  await expect(dashboard.rows("Services")).toHaveText([/^cartpending/]);
 
   await dashboard.go("/jobs?offset=50");
   await page.getByRole("searchbox").fill("job-6");

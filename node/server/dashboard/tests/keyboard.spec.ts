@@ -1,17 +1,6 @@
-import type { Locator, Page } from "@playwright/test";
 import { service, until } from "./support/cluster";
 import { expect, test } from "./support/fixtures";
-
-const TAB_STOPS_MAX = 40;
-
-async function tabTo(page: Page, target: Locator): Promise<void> {
-  await expect(target).toBeVisible();
-  for (let presses = 0; presses < TAB_STOPS_MAX; presses++) {
-    if (await target.evaluate((element) => element.matches(":focus-visible"))) return;
-    await page.keyboard.press("Tab");
-  }
-  throw new Error(`Tab does not reach ${target}`);
-}
+import { activate } from "./support/keyboard";
 
 test("a job is found, scaled and stopped by keyboard alone", async ({
   dashboard,
@@ -20,16 +9,12 @@ test("a job is found, scaled and stopped by keyboard alone", async ({
 }) => {
   await cluster.run("web", service(1));
   await dashboard.open();
-  const activate = async (target: Locator) => {
-    await tabTo(page, target);
-    await page.keyboard.press("Enter");
-  };
 
-  await activate(page.locator("nav a[href='#/jobs']"));
+  await activate(page, page.locator("nav a[href='#/jobs']"));
   await expect(page.getByRole("main")).toBeFocused();
-  await activate(page.getByRole("link", { name: "web", exact: true }));
+  await activate(page, page.getByRole("link", { name: "web", exact: true }));
 
-  await activate(dashboard.button("scale"));
+  await activate(page, dashboard.button("scale"));
   await expect(dashboard.dialog.locator("[name=replicas]")).toBeFocused();
   await page.keyboard.press("ArrowUp");
   // The typed value has to survive a refresh of the page behind the dialog.
@@ -38,7 +23,7 @@ test("a job is found, scaled and stopped by keyboard alone", async ({
   await expect(dashboard.rows("Tasks")).toHaveCount(2);
 
   // A destructive dialog starts on Cancel, and closing it returns the focus.
-  await activate(dashboard.button("stop"));
+  await activate(page, dashboard.button("stop"));
   await expect(dashboard.button("cancel")).toBeFocused();
   await page.keyboard.press("Escape");
   await expect(dashboard.dialog).toBeHidden();
@@ -54,6 +39,6 @@ test("a job is found, scaled and stopped by keyboard alone", async ({
     button.click();
     await closed;
   });
-  await activate(dashboard.dialog.locator("[type=submit]"));
+  await activate(page, dashboard.dialog.locator("[type=submit]"));
   await until(async () => (await cluster.job("web")).state).toBe("stopped");
 });

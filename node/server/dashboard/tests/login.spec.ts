@@ -16,7 +16,13 @@ test("a login link works once, and the session survives a reload", async ({
   await expect(dashboard.identity).toContainText("admin");
   expect(await context.cookies()).toEqual([]);
 
+  const tab = await context.newPage();
+  await tab.goto(page.url());
+  await expect(tab.getByTestId("identity")).toContainText("admin");
+
   await dashboard.button("logout").click();
+  await expect(tab.locator("[name=token]")).toBeVisible();
+  await tab.close();
   await page.goto(link);
   await expect(page.getByRole("alert")).toBeVisible();
   await page.reload();

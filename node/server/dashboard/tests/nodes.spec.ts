@@ -23,6 +23,7 @@ test("a killed node is shown as unreachable, and its tasks move", async ({
 
   await cluster.n3.kill();
   await expect(page.getByTestId("partition")).toContainText(/n3.*\d+ s/);
+  expect(await dashboard.health.getAttribute("data-state")).not.toBe("healthy");
   await expect(dashboard.problem("node_lost")).toBeVisible();
   await expect(dashboard.health).toHaveAttribute("data-state", "critical");
   await expect(
@@ -54,7 +55,9 @@ test("a node's failure is one entry that lists its effects", async ({ dashboard,
     { ...common, code: "disk_hung", subject: "n2", node: "n2", effects: [effect] },
     { ...common, ...effect, caused_by: "n2" },
   ];
-  await page.route("**/v1/problems", (route) => route.fulfill({ json: { items } }));
+  await page.route("**/v1/status", async (route) =>
+    route.fulfill({ json: { ...(await (await route.fetch()).json()), problems: items } }),
+  );
   await page.route(/\/v1\/nodes\?/, async (route) => {
     const json = await (await route.fetch()).json();
     for (const node of json.items)
@@ -107,6 +110,13 @@ test("draining a node moves its tasks", async ({ dashboard, page, cluster }) => 
   await expect(memory("usage")).toHaveAttribute("max", String(totalmem()));
   await dashboard.act("drain");
   await expect(dashboard.rows("Tasks")).toHaveCount(0);
+  await dashboard.act("uncordon");
+
+  // A dialog keeps its meaning when someone else has done the same meanwhile.
+  await dashboard.button("cordon").click();
+  await cluster.n1.cli(["node", "cordon", "n2"]);
+  await expect(page.locator(".page-header [data-state=cordoned]")).toBeAttached();
+  await dashboard.confirm();
   await dashboard.act("uncordon");
   await expect(dashboard.button("cordon")).toBeVisible();
 });

@@ -1,4 +1,5 @@
 import { service } from "./support/cluster";
+import { composeFile, provideImage, shellService } from "./support/compose";
 import { expect, test } from "./support/fixtures";
 import { bearer, opensTerminal } from "./support/requests";
 
@@ -9,6 +10,8 @@ test("a viewer sees no controls, and the agent refuses its changes", async ({
   cluster,
 }) => {
   await cluster.run("web", service(1, "echo hello"));
+  await provideImage(cluster);
+  await cluster.n1.api("/apply", { file: composeFile("seen", shellService("app")) });
   const token = await cluster.n1.createToken("viewer");
   await dashboard.submitToken(token);
   await expect(dashboard.identity).toBeVisible();
@@ -16,7 +19,8 @@ test("a viewer sees no controls, and the agent refuses its changes", async ({
     "/",
     "/nodes/n2",
     "/jobs",
-    "/jobs?project=shop",
+    "/maintenance",
+    ...["", "/history", "/source", "/volumes", "/edit"].map((tab) => `/projects/seen${tab}`),
     "/deploy",
     "/secrets",
     "/jobs/web/history",
@@ -47,6 +51,8 @@ test("a viewer sees no controls, and the agent refuses its changes", async ({
     const response = await request.post(`${origin}/v1/${path}`, { data, headers: bearer(token) });
     expect(response.status(), path).toBe(403);
   }
+  const file = await request.get(`${origin}/v1/projects/seen/file`, { headers: bearer(token) });
+  expect(file.status()).toBe(403);
   expect(await opensTerminal(page, origin, token)).toBe(false);
   expect(await opensTerminal(page, origin, await cluster.n1.createToken("deployer"))).toBe(true);
   expect(await cluster.job("web")).toMatchObject({ state: "running", wanted: 1 });
@@ -59,8 +65,25 @@ test("a namespaced deployer sees and changes only its namespace", async ({
 }) => {
   await cluster.run("hidden", service(1));
   await cluster.apply({ api: service(1, "true", { namespace: "team" }) });
-  await dashboard.submitToken(await cluster.n1.createToken("deployer", "--namespace", "team"));
+  await provideImage(cluster);
+  await cluster.n1.api("/apply", { file: composeFile("hidden", shellService("app")) });
+  // The toast of an admin's action must not outlast that login.
+  await dashboard.submitToken(await cluster.n1.createToken("admin"));
+  await page.getByRole("link", { name: "hidden", exact: true }).click();
+  await dashboard.act("restart");
+  await dashboard.go("/");
+  await dashboard.button("logout").click();
+  const token = await cluster.n1.createToken("deployer", "--namespace", "team");
+  await page.locator("[name=token]").fill(token);
+  await page.keyboard.press("Enter");
   await expect(dashboard.identity).toContainText("team");
+  expect(await page.locator(".toast").count()).toBe(0);
+  await expect(dashboard.health).toContainText(/\b1 active job · 1 task /);
+  await expect(page.locator(".tiles a")).toHaveText([/api/]);
+  for (const route of ["status", "file", "logs"]) {
+    const url = `${await cluster.n1.httpsOrigin()}/v1/projects/default%2Fhidden/${route}`;
+    expect((await page.request.get(url, { headers: bearer(token) })).status(), route).toBe(403);
+  }
 
   const sections = await page
     .locator("header nav a")

@@ -27,10 +27,11 @@ test("markup in names, labels, logs and errors stays text", async ({
     const body = await (await route.fetch()).text();
     await route.fulfill({ body: body.replace(/"(n2|web\.1)"/g, JSON.stringify(MARKUP)) });
   });
-  // A verdict quotes host paths from the user's file.
+  // A project's texts quote the user's file, and its programs' errors.
   const verdict = { survives: false, pending: false, text: `uses ${MARKUP}; \`${MARKUP}\`` };
-  const project = { name: MARKUP, namespace: "default", copies: 2, verdict };
-  await page.route(/\/v1\/projects$/, (route) => route.fulfill({ json: { items: [project] } }));
+  const status = { health: "down", reason: MARKUP, links: [] };
+  const project = { name: MARKUP, namespace: "default", revision: 1, copies: 2, verdict, status };
+  await page.route("**/v1/projects/marked/status", (route) => route.fulfill({ json: project }));
   await dashboard.open();
 
   const missing = `/jobs/${encodeURIComponent(MARKUP)}`;
@@ -42,8 +43,9 @@ test("markup in names, labels, logs and errors stays text", async ({
     await dashboard.go(path);
     await expectText();
   }
-  await dashboard.go("/jobs");
+  await dashboard.go("/projects/marked");
   await expectText("[data-testid=verdict].warn code");
+  await expectText("[data-testid=progress]");
   await dashboard.go("/jobs/web/logs");
   await expectText("[role=log]");
   await page.getByRole("searchbox").fill("<img");

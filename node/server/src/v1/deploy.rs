@@ -18,7 +18,7 @@ use starling_api::types::{Accepted, Change, Complaint, JobVersion, Submission, S
 
 use super::route::Route;
 use super::{completed, strict_body};
-use crate::body::Limit;
+use crate::body::{Decoding, Limit};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -113,13 +113,14 @@ async fn apply(
     Extension(principal): Extension<Principal>,
     Query(AckQuery { ack }): Query<AckQuery>,
     Query(query): Query<ApplyQuery>,
+    Extension(memory): Extension<Decoding>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
     let request = strict_body(body)?;
     let report = if query.check {
         service.check_apply(&principal, request).await?
     } else {
-        service.apply(&principal, ack, request).await?
+        service.apply(&principal, ack, request, || memory.release()).await?
     };
     Ok(Json(report).into_response())
 }
@@ -127,9 +128,11 @@ async fn apply(
 async fn diff(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
+    Extension(memory): Extension<Decoding>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    Ok(Json(service.diff(&principal, strict_body(body)?).await?).into_response())
+    let report = service.diff(&principal, strict_body(body)?, || memory.release()).await?;
+    Ok(Json(report).into_response())
 }
 
 async fn scale(

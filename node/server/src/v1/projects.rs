@@ -11,25 +11,35 @@ use starling_agent::peer::http::{Path, Query};
 use starling_agent::service::{Principal, Service};
 use starling_api::access::Role;
 use starling_api::file::project::follow::{Follow, FollowRequest};
+use starling_api::file::project::status::ProjectsQuery;
 use starling_api::file::project::{
-    ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
+    ActionReport, ActionRequest, ProjectList, ProjectSummary, ProjectView, UpEvent, UpRequest,
 };
-use starling_api::file::revision::{DeployedConfig, RevisionList, RollbackRequest};
+use starling_api::file::revision::{
+    DeployedConfig, ProjectFile, RevisionList, RevisionQuery, RollbackRequest,
+};
 use starling_api::file::storage::{FileQuery, Reservation};
-use starling_api::query::{AckQuery, CheckQuery};
+use starling_api::query::{AckQuery, CheckQuery, LogQuery};
 use starling_api::types::impact::{Impact, ImpactQuery};
 use starling_api::volumes::VolumeReport;
 use tokio::sync::mpsc;
 
 use super::route::Route;
 use super::{NDJSON, TAR, images, streamed, strict_body};
-use crate::body::Limit;
+use crate::body::{Decoding, Limit};
 
 const BYTES: &str = "application/octet-stream";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/v1/projects", list_projects).returns::<ProjectList>(),
+        Route::get("/v1/projects", list_projects).query::<ProjectsQuery>().returns::<ProjectList>(),
+        Route::get("/v1/projects/{project}/status", project_status).returns::<ProjectSummary>(),
+        Route::get("/v1/projects/{project}/file", project_file)
+            .query::<RevisionQuery>()
+            .returns::<ProjectFile>(),
+        Route::get("/v1/projects/{project}/logs", read_project_logs)
+            .query::<LogQuery>()
+            .produces(NDJSON),
         Route::get("/v1/projects/{project}", inspect_project).returns::<ProjectView>(),
         Route::get("/v1/impact", impact).query::<ImpactQuery>().returns::<Impact>(),
         Route::post("/v1/projects/{project}/volume", reserve_project_volume)
@@ -75,8 +85,35 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list_projects(
     State(service): State<Service>,
     Extension(principal): Extension<Principal>,
+    Query(query): Query<ProjectsQuery>,
 ) -> Result<Json<ProjectList>, ServiceError> {
-    service.list_projects(&principal).await.map(Json)
+    service.list_projects(&principal, query).await.map(Json)
+}
+
+async fn project_status(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+) -> Result<Json<ProjectSummary>, ServiceError> {
+    service.project_status(&principal, &project).await.map(Json)
+}
+
+async fn project_file(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+    Query(query): Query<RevisionQuery>,
+) -> Result<Json<ProjectFile>, ServiceError> {
+    service.project_file(&principal, &project, query).await.map(Json)
+}
+
+async fn read_project_logs(
+    State(service): State<Service>,
+    Extension(principal): Extension<Principal>,
+    Path(project): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> Result<Response, ServiceError> {
+    Ok(streamed(NDJSON, service.read_project_logs(&principal, &project, query).await?))
 }
 
 async fn inspect_project(
@@ -93,12 +130,12 @@ async fn project_up(
     Path(project): Path<String>,
     Query(AckQuery { ack }): Query<AckQuery>,
     Query(CheckQuery { check }): Query<CheckQuery>,
+    Extension(memory): Extension<Decoding>,
     body: Result<Json<Value>, JsonRejection>,
 ) -> Result<Response, ServiceError> {
-    service
-        .project_up(&principal, &project, (ack, check), strict_body(body)?)
-        .await
-        .map(event_lines)
+    let request = strict_body(body)?;
+    memory.release();
+    service.project_up(&principal, &project, (ack, check), request).await.map(event_lines)
 }
 
 fn event_lines(mut events: mpsc::Receiver<UpEvent>) -> Response {

@@ -22,7 +22,7 @@ use starling_agent::service::members::finish;
 use starling_api::access::Role;
 use starling_api::types::Failure;
 
-use crate::body::{Limit, Unread, reserve_reply};
+use crate::body::{Decoding, Limit, Unread, reserve_reply};
 
 const JSON: &str = "application/json";
 
@@ -181,10 +181,12 @@ async fn read_body(
     request: Request,
     next: Next,
 ) -> Result<Response, ServiceError> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let body = Unread::new(body);
     principal.authorize(role, operation)?;
-    let (bytes, _memory) = body.read(&principal, limit).await?;
+    let (bytes, memory) = body.read(&principal, limit).await?;
+    let memory = Decoding::new(memory);
+    head.extensions.insert(memory.clone());
     reserve_reply(&principal, next.run(Request::from_parts(head, bytes.into())).await).await
 }
 

@@ -289,6 +289,7 @@ impl Deployment {
             inspect: &local::inspect,
             can_ship: &local::can_ship,
             deployed: &self.view.jobs,
+            stored: None,
             volumes: &self.view.volumes,
             paths: &self.view.paths,
             hostnames: &self.view.hostnames,

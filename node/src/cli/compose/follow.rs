@@ -8,7 +8,9 @@ use runtime::input;
 use serde_json::json;
 use starling_api::file::FILE_BYTES_MAX;
 use starling_api::file::compose::project_name;
-use starling_api::file::project::follow::{Follow, FollowRequest, GitSecrets, GitSource};
+use starling_api::file::project::follow::{
+    Follow, FollowRequest, GitSecrets, GitSource, split_login,
+};
 use starling_api::file::revision::RevisionList;
 use starling_api::times;
 use starling_api::types::Complaint;
@@ -56,16 +58,6 @@ fn read(path: &Path) -> Result<String, Complaint> {
     text.map_err(|error| {
         Complaint::new("bad_file", format!("cannot read {}", path.display())).because(error)
     })
-}
-
-/// Returns an HTTP address without its login, and that login.
-fn split_login(url: &str) -> (String, Option<String>) {
-    let parts = url.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"));
-    let split = parts.and_then(|(scheme, rest)| {
-        let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
-        Some((format!("{scheme}://{}", &rest[login.len() + 1..]), Some(login.to_owned())))
-    });
-    split.unwrap_or_else(|| (url.to_owned(), None))
 }
 
 impl FollowArgs {
@@ -200,19 +192,5 @@ pub(super) async fn follow(
             .hint("the project goes on checking; run this command again to change its source, or add --stop")
             .into()),
         None => Ok(0),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_login_leaves_only_http_addresses() {
-        let split = split_login("https://ci:p@ss@git.example/a@b.git");
-        assert_eq!(split, ("https://git.example/a@b.git".to_owned(), Some("ci:p@ss".to_owned())));
-        for url in ["https://git.example/a@b", "ssh://git@host/a", "git@host:a"] {
-            assert_eq!(split_login(url), (url.to_owned(), None));
-        }
     }
 }

@@ -91,7 +91,7 @@ impl Backups {
         let mut repository = Repository::open(self, site, progress).await?;
         repository.catalog.find(id)?;
         repository.check(Depth::All).await?;
-        repository.save_health().await;
+        repository.record_check().await;
         if let Some(warning) = repository.health.damage_warning() {
             let (why, hint) = warning.split_once("; fix: ").unwrap_or_default();
             return Err(failed(why).hint(hint));
@@ -108,7 +108,7 @@ impl Backups {
             let mut repository =
                 Repository::open(self, self.configured().await?.site(), &progress).await?;
             repository.check(Depth::NextPart).await?;
-            repository.save_health().await;
+            repository.record_check().await;
             Ok(())
         };
         if let Err(error) = checked.await {

@@ -266,7 +266,7 @@ impl Repository<'_> {
     }
 
     /// Records each volume's last good backup, and all else that was found.
-    pub(in crate::backups) async fn close(mut self) {
+    pub(in crate::backups) async fn close(&mut self) {
         let all = retention::last_good(&self.read_all(self.own_history()).await);
         self.health.volumes = all.into_iter().take(VOLUMES_MAX).collect();
         self.save_health().await;

@@ -33,7 +33,9 @@ pub(in crate::backups) struct Health {
     pub damage: Option<String>,
     /// The packs with wrong content. Only reading them shows that.
     pub packs: BTreeSet<String>,
-    /// The backups that lack data after a repair.
+    /// Whether the next backup may still save again what the `damaged` ones lack.
+    pub awaits_repair: bool,
+    /// The backups that lack data.
     pub damaged: BTreeSet<String>,
     /// Those of their snapshots that do.
     pub lost: BTreeSet<String>,
@@ -68,7 +70,7 @@ impl Health {
     pub(in crate::backups) fn damage_warning(&self) -> Option<String> {
         let found = self.damage.as_ref()?;
         Some(match few(self.damaged.iter().cloned().collect()).join(" ") {
-            ids if ids.is_empty() => format!(
+            ids if ids.is_empty() || self.awaits_repair => format!(
                 "the backup repository is damaged: {found}; fix: `starling backup run` saves again what is missing; check the repository's disk"
             ),
             ids => format!(

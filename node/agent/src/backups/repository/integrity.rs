@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Stdio;
 
+use serde::Deserialize;
 use starling_api::text::few;
 
 use super::Repository;
@@ -57,6 +58,7 @@ impl Repository<'_> {
             tracing::warn!(errors = ended.errors.text(), "the backup repository is damaged");
         }
         let suspects = &self.health.packs | &ended.errors.packs;
+        self.suspects.clone_from(&suspects);
         self.restic.output_of(ended)?;
         self.health.packs = self.corrupt(suspects).await?;
         if depth != Depth::Structure {
@@ -226,6 +228,61 @@ impl Repository<'_> {
         Ok(())
     }
 
+    /// Records which backups the last check has found damaged. It writes nothing to the repository.
+    pub(super) async fn record_check(&mut self) {
+        if self.health.damage.is_some() {
+            // The search may take long.
+            self.save_health().await;
+            let marked = async {
+                self.assess().await?;
+                self.mark_users_of_bad_packs().await
+            };
+            if let Err(error) = marked.await {
+                tracing::warn!(error = cause(error), "cannot tell which backups are damaged");
+            }
+            self.health.awaits_repair = !self.suspects.is_empty();
+        }
+        self.close().await;
+    }
+
+    /// Until a repair, the index lists the data of corrupt and missing packs, so `assess` misses it.
+    async fn mark_users_of_bad_packs(&mut self) -> Result<(), ServiceError> {
+        #[derive(Deserialize)]
+        struct Match {
+            snapshot: String,
+        }
+        let present = BTreeSet::from_iter(self.restic.list("packs").await?);
+        let packs = &(&self.suspects - &present) | &self.health.packs;
+        let mut readable = Vec::new();
+        for backup in self.read_all(self.summaries()).await {
+            let own = backup.items().iter().filter_map(Item::snapshot);
+            let own = own.filter(|id| !self.health.lost.contains(*id));
+            readable.extend(own.map(|id| (id.to_owned(), backup.summary.id.clone())));
+        }
+        if packs.is_empty() || readable.is_empty() {
+            return Ok(());
+        }
+        let mut find = self.restic.command(&[
+            "find",
+            "--pack",
+            "--json",
+            "--quiet",
+            "--no-lock",
+            "--no-cache",
+        ]);
+        find.args(readable.iter().map(|(id, _)| format!("--snapshot={id}"))).args(&packs);
+        let output = self.restic.run(find, "looking for damaged backups", self.progress).await?;
+        let found = serde_json::from_slice::<Vec<Match>>(&output).map_err(failed)?;
+        let users = BTreeSet::from_iter(found.into_iter().map(|own| own.snapshot));
+        // restic 0.14 reports only the start of a new snapshot's id.
+        readable.retain(|(id, _)| users.iter().any(|user| user.starts_with(id)));
+        for (snapshot, backup) in readable {
+            self.health.lost.insert(snapshot);
+            self.health.damaged.insert(backup);
+        }
+        Ok(())
+    }
+
     /// Finds the backups that still lack data. Call it after a repair.
     pub(in crate::backups) async fn assess(&mut self) -> Result<(), ServiceError> {
         let (mut damaged, mut lost) = (BTreeSet::new(), BTreeSet::new());
@@ -246,6 +303,7 @@ impl Repository<'_> {
             }
         }
         (self.health.damaged, self.health.lost) = (damaged, lost);
+        self.health.awaits_repair = false;
         Ok(())
     }
 }

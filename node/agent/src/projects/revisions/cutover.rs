@@ -30,8 +30,10 @@ impl Applier<'_> {
         &self.run.conversion
     }
 
-    async fn note(&self, message: impl Into<String>) {
-        self.tell(UpEvent::Step { message: message.into() }).await;
+    async fn announce(&self, cutover: &Cutover) {
+        if let Some(message) = cutover.describe() {
+            self.tell(UpEvent::Step { message }).await;
+        }
     }
 
     /// Fails with `changed_before` if a command has cancelled it, or another node has taken it over.
@@ -117,13 +119,11 @@ impl Applier<'_> {
         loop {
             let result = match self.confirmed().await {
                 Ok(cutover) => {
-                    let message = match cutover.stage {
-                        Stage::Stop => "holding clients, and stopping the services",
-                        Stage::Restore => "restoring the data",
-                        Stage::Start | Stage::Open | Stage::Revert { .. } => return Ok(cutover),
-                    };
+                    if !matches!(cutover.stage, Stage::Stop | Stage::Restore) {
+                        return Ok(cutover);
+                    }
                     if announced.replace(cutover.stage) != Some(cutover.stage) {
-                        self.note(message).await;
+                        self.announce(&cutover).await;
                     }
                     match cutover.stage {
                         Stage::Stop => Box::pin(self.stop_and_save(&cutover)).await,
@@ -152,9 +152,7 @@ impl Applier<'_> {
         }
         self.apply(cutover.attempts < ORDERED_ATTEMPTS).await?;
         let guard = cutover.trial.unwrap_or(Guard { trial_s: 0, ..Guard::default() });
-        if cutover.trial.is_some() {
-            self.note(format!("trial: all services must work for {} s", guard.trial_s)).await;
-        }
+        self.announce(&cutover).await;
         let jobs = self.jobs(|service, _| cutover.running.get(service) != Some(&false));
         self.projects.try_out((&jobs, &cutover.entrances), guard, self).await?;
         Ok(self.advance(Stage::Start, |_| Stage::Open).await?)

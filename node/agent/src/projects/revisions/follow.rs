@@ -14,7 +14,7 @@ use gossip_core::object::{Kind, ObjectName};
 use gossip_core::schedule::Schedule;
 use starling_api::access::Role;
 use starling_api::file::project::follow::{
-    Follow, FollowOrder, FollowOutcome, FollowRequest, Followed, GitSecrets, GitSource,
+    Follow, FollowOrder, FollowOutcome, FollowRequest, Followed, GitSecrets, GitSource, split_login,
 };
 use starling_api::file::project::{Home, ProjectRecord, UpRequest};
 use starling_api::file::revision::{Definition, Source};
@@ -137,9 +137,13 @@ impl Projects {
         &self,
         principal: &Principal,
         name: &str,
-        FollowRequest { git, secrets, images }: FollowRequest,
+        FollowRequest { mut git, mut secrets, images }: FollowRequest,
     ) -> Result<Follow, ServiceError> {
         let project = ProjectName::parse(principal, name)?;
+        if let Some(source) = &mut git {
+            let (url, login) = split_login(&source.url);
+            (source.url, secrets.login) = (url, login.or(secrets.login));
+        }
         git.iter().try_for_each(GitSource::check).map_err(ServiceError::invalid)?;
         images
             .iter()

@@ -80,6 +80,8 @@ impl Projects {
             return Err(refusal(to, why, "stop that job first".to_owned()));
         }
         let target = contents::read(&self.agent, &project, revision).await?.definition;
+        let current = self.definition(&project, &record).await?;
+        let changes = current.map(|own| target.changes_since(&own)).unwrap_or_default();
         let checkpoint = restores.as_ref().map(|data| data.time);
         let way_back = Return { source: Source::Rollback { to }, restores, reverts: None };
         let (mut request, purpose) =
@@ -94,6 +96,7 @@ impl Projects {
                 from,
                 to,
                 checkpoint,
+                changes,
                 unsaved: specs.flat_map(unsaved_data).collect(),
             };
             let (events, receiver) = mpsc::channel(2);
@@ -136,9 +139,7 @@ impl Projects {
     ) -> Result<(UpRequest, Purpose), ServiceError> {
         let current =
             self.definition(project, record).await?.ok_or_else(|| not_deployed(project))?;
-        let view = self
-            .inspect_project(principal, &format!("{}/{}", project.namespace, project.name))
-            .await?;
+        let view = self.inspect_project(principal, &project.qualified()).await?;
         let number = source.target().unwrap_or(record.history.number());
         let copies = record.storage.copies.unwrap_or(1);
         if earlier.copies != copies {

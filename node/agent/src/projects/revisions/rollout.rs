@@ -39,6 +39,8 @@ const CUTOVER_WAIT: Duration = Duration::from_secs(3600);
 const DELIVERED_WITHIN: Duration = Duration::from_secs(3600);
 /// Without a guard, the services that an update has replaced are watched for this long.
 const WATCHED_FOR: Duration = Duration::from_millis(500);
+/// The same for a file that was sent as text, also at its first start. No terminal shows its output.
+const TEXT_WATCHED_FOR: Duration = Duration::from_secs(2);
 const EVENTS_WAITING: usize = 64;
 
 /// The ids of the rollouts that this agent is applying, each with the signal that its files have arrived.
@@ -213,7 +215,12 @@ impl Applier<'_> {
                 .await;
         }
         let changed = self.jobs(|_, is_changed| is_changed);
-        let watch_for = if is_update && !changed.is_empty() { WATCHED_FOR } else { Duration::ZERO };
+        let watch_for = match () {
+            () if changed.is_empty() => Duration::ZERO,
+            () if self.run.conversion.request.file.is_some() => TEXT_WATCHED_FOR,
+            () if is_update => WATCHED_FOR,
+            () => Duration::ZERO,
+        };
         self.projects.check_started(&changed, watch_for).await
     }
 
@@ -332,7 +339,7 @@ impl Applier<'_> {
 
     /// Records how it has ended. Returns a notice.
     async fn finish(&self, fault: Option<&Fault>) -> Result<Option<String>, ServiceError> {
-        let has_failed = fault.is_some();
+        let failure = fault.map(|fault| summary(&fault.error));
         let on_trial = self.run.makes.filter(|_| matches!(self.run.mode, Mode::Watched(_)));
         let conversion @ Conversion { id, principal, project, request, .. } = &self.run.conversion;
         if self.run.claim.is_some() {
@@ -349,9 +356,9 @@ impl Applier<'_> {
                 history.rollouts.retain(|other| other.id != *id);
                 // A good revision stays one when a later start of it fails.
                 if let Some(number) =
-                    self.run.makes.or((!has_failed).then(|| seen.history.number()))
+                    self.run.makes.or(failure.is_none().then(|| seen.history.number()))
                 {
-                    history.set_failed(number, has_failed);
+                    history.set_failure(number, failure.as_deref());
                 }
                 if let Some((number, fault)) = on_trial.zip(fault.filter(|own| own.job.is_some())) {
                     history.reject(number, &summary(&fault.error));

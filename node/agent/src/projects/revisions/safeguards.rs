@@ -30,6 +30,8 @@ use crate::volumes::mirrors::checkpoints::REFUSED;
 const SLOW_AFTER: Duration = Duration::from_secs(180);
 /// A rejected revision is a problem for this many milliseconds, unless another replaces it.
 const REJECTION_LISTED_MS: u64 = 24 * 3600 * 1000;
+const CONVERTS: &str =
+    "this update converts the project, so the guard cannot undo it; it guards the next ones";
 
 #[derive(Debug, Default)]
 pub(in crate::projects) struct Safeguards {
@@ -93,6 +95,17 @@ fn list(all: BTreeSet<String>) -> String {
 }
 
 impl Draft {
+    /// Warns of the data that a failed trial leaves as it is.
+    fn unrestored(&self, bypass: Option<&String>) -> Vec<String> {
+        let open = bypass.filter(|_| self.next.copies > 1).map(|why| {
+            format!("a failed trial will restore only the code, because not all clients can be held: {why}")
+        });
+        let unsaved = BTreeSet::from_iter(self.specs().flat_map(unsaved_data));
+        let unsaved = (!unsaved.is_empty())
+            .then(|| format!("a failed trial will not restore {}", list(unsaved)));
+        open.into_iter().chain(unsaved).collect()
+    }
+
     /// The specs before and after it.
     fn specs(&self) -> impl Iterator<Item = &JobSpec> {
         self.current.services.values().chain(self.next.services.values()).map(|own| &own.spec)
@@ -108,15 +121,51 @@ impl Projects {
         let deadline = Instant::now() + AWAITED_FOR;
         while self.agent.project(project).await?.history.cutover().is_some() {
             if Instant::now() > deadline {
-                let message =
-                    format!("the project {} is being updated or rolled back", project.name);
-                let hint = "to reject a release on trial, run `starling stop` for one of its jobs";
-                return Err(ServiceError::conflict(Complaint::new("busy", message).hint(hint)));
+                return self.check_no_cutover(project).await;
             }
             sleep(Duration::from_millis(200)).await;
             self.agent.current_project(project, false).await?;
         }
         Ok(())
+    }
+
+    pub(in crate::projects) async fn check_no_cutover(
+        &self,
+        project: &ProjectName,
+    ) -> Result<(), ServiceError> {
+        if self.agent.project(project).await?.history.cutover().is_none() {
+            return Ok(());
+        }
+        let message = format!("the project {} is being updated or rolled back", project.name);
+        let hint =
+            "wait for that; to reject a release on trial, run `starling stop` for one of its jobs";
+        Err(ServiceError::conflict(Complaint::new("busy", message).hint(hint)))
+    }
+
+    /// How a client can reach the project although it is held.
+    async fn bypass(&self, project: &ProjectName, draft: &Draft) -> Result<Option<String>, Gone> {
+        let specs = Vec::from_iter(draft.specs().cloned());
+        let on_lan = move |core: &starling_core::Core, _| {
+            let spec = specs.iter().find(|spec| crate::network::is_on_lan(core, spec))?;
+            Some(format!("{} has an address on the LAN", spec.reference()))
+        };
+        let other = self.other_writer(project).await?.or(self.agent.store.look(on_lan).await?);
+        Ok(draft.specs().find_map(bypass).or(other))
+    }
+
+    /// What the guard of an `up` would not undo.
+    pub(in crate::projects) async fn guard_warnings(
+        &self,
+        project: &ProjectName,
+        draft: &Draft,
+        request: &starling_api::file::project::UpRequest,
+    ) -> Result<Vec<String>, Gone> {
+        let is_update = draft.is_change && draft.record.history.number() > 0;
+        Ok(match Purpose::Up.guard(&draft.record, request).filter(|_| is_update) {
+            None => Vec::new(),
+            Some(_) if draft.current.copies != draft.next.copies => vec![CONVERTS.to_owned()],
+            Some(_) => draft.unrestored(self.bypass(project, draft).await?.as_ref()),
+        })
     }
 
     /// Refuses a request whose guard could not undo it.
@@ -204,7 +253,7 @@ impl Projects {
         if !(purpose.needs_cutover() || (guard.is_some() && has_way_back)) {
             all.watch = guard;
             if guard.is_some() && all.leaves > 0 {
-                all.warnings.push("this update converts the project, so the guard cannot undo it; it guards the next ones".to_owned());
+                all.warnings.push(CONVERTS.to_owned());
             }
             let has_data = draft.current.copies > 1 && !all.converts;
             if has_data && draft.current.version() != draft.next.version() {
@@ -218,16 +267,10 @@ impl Projects {
             }
             return Ok(all);
         }
-        let specs = Vec::from_iter(draft.specs().cloned());
-        let on_lan = move |core: &starling_core::Core, _| {
-            let spec = specs.iter().find(|spec| crate::network::is_on_lan(core, spec))?;
-            Some(format!("{} has an address on the LAN", spec.reference()))
-        };
-        let other = self.other_writer(project).await?.or(self.agent.store.look(on_lan).await?);
         let mut cutover = match history.cutover() {
             Some((_, earlier)) => Cutover { is_revert: true, attempts: 0, ..earlier.clone() },
             None => Cutover {
-                bypass: draft.specs().find_map(bypass).or(other),
+                bypass: self.bypass(project, draft).await?,
                 ..self.survey(project).await?
             },
         };
@@ -245,14 +288,8 @@ impl Projects {
         for (name, works) in cutover.running.iter_mut().filter(|_| guard.is_some()) {
             *works |= draft.current.version_of(name) != draft.next.version_of(name);
         }
-        let unsaved = BTreeSet::from_iter(draft.specs().flat_map(unsaved_data));
         if guard.is_some() {
-            let open = cutover.bypass.as_ref().filter(|_| draft.next.copies > 1);
-            all.warnings.extend(open.map(|why| format!("a failed trial will restore only the code, because not all clients can be held: {why}")));
-            all.warnings.extend(
-                (!unsaved.is_empty())
-                    .then(|| format!("a failed trial will not restore {}", list(unsaved))),
-            );
+            all.warnings.extend(draft.unrestored(cutover.bypass.as_ref()));
         }
         all.cutover = Some(cutover);
         Ok(all)
@@ -281,7 +318,9 @@ pub(crate) fn conditions(reader: Reader<'_>) -> Vec<problems::Condition> {
     for (project, record) in ProjectName::records(reader) {
         let (history, name) = (&record.history, reference(&project.namespace, &project.name));
         let of = |code, cause: String, hint: &str| {
-            problems::Condition::new(code, &name, cause, hint).in_namespace(&project.namespace)
+            problems::Condition::new(code, &name, cause, hint)
+                .in_namespace(&project.namespace)
+                .in_project(Some(&project.name))
         };
         let is_recent = |at: u64| reader.now.wall.0.saturating_sub(at) < REJECTION_LISTED_MS;
         if let Some(own) = history.rejected().filter(|own| is_recent(own.author.time.0)) {

@@ -4,10 +4,13 @@ use gossip_core::id::NodeId;
 use starling_api::access::Role;
 use starling_api::deploy::{ApplyReport, ApplyRequest};
 use starling_api::file::project::follow::{Follow, FollowRequest};
+use starling_api::file::project::status::ProjectsQuery;
 use starling_api::file::project::{
-    ActionReport, ActionRequest, ProjectList, ProjectView, UpEvent, UpRequest,
+    ActionReport, ActionRequest, ProjectList, ProjectSummary, ProjectView, UpEvent, UpRequest,
 };
-use starling_api::file::revision::{DeployedConfig, RevisionList, RollbackRequest};
+use starling_api::file::revision::{
+    DeployedConfig, ProjectFile, RevisionList, RevisionQuery, RollbackRequest,
+};
 use starling_api::file::storage::Reservation;
 use starling_api::frameworks::docker::Record;
 use starling_api::types::impact::{Impact, ImpactQuery};
@@ -17,6 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::access::Principal;
 use crate::agent::stream::ByteStream;
+use crate::backups::status as backup_status;
 use crate::error::ServiceError;
 use crate::projects::revisions::follow;
 use crate::projects::revisions::resume;
@@ -24,13 +28,15 @@ use crate::service::Service;
 use crate::volumes::subtrees::Operation;
 
 impl Service {
+    /// It calls `on_parsed` before it may wait for a registry.
     pub async fn diff(
         &self,
         principal: &Principal,
         request: ApplyRequest,
+        on_parsed: impl FnOnce(),
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Viewer, "diff")?;
-        self.parts.projects.diff(principal, request).await
+        Box::pin(self.parts.projects.diff(principal, request, on_parsed)).await
     }
 
     pub async fn check_apply(
@@ -42,19 +48,45 @@ impl Service {
         self.parts.projects.check_apply(principal, request).await
     }
 
+    /// It calls `on_parsed` before it waits for a registry or for services.
     pub async fn apply(
         &self,
         principal: &Principal,
         ack: Ack,
         request: ApplyRequest,
+        on_parsed: impl Fn(),
     ) -> Result<ApplyReport, ServiceError> {
         principal.authorize(Role::Deployer, "apply")?;
-        self.parts.projects.apply(principal, ack, request).await
+        self.parts.projects.apply(principal, ack, request, on_parsed).await
     }
 
-    pub async fn list_projects(&self, principal: &Principal) -> Result<ProjectList, ServiceError> {
+    pub async fn list_projects(
+        &self,
+        principal: &Principal,
+        ProjectsQuery { status }: ProjectsQuery,
+    ) -> Result<ProjectList, ServiceError> {
         principal.authorize(Role::Viewer, "list_projects")?;
-        self.parts.projects.list_projects(principal).await
+        self.parts.projects.list_projects(principal, status.then_some(backup_status::view)).await
+    }
+
+    pub async fn project_status(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<ProjectSummary, ServiceError> {
+        principal.authorize(Role::Viewer, "project_status")?;
+        self.parts.projects.project_status(principal, name, backup_status::view).await
+    }
+
+    /// It has the values of variables, which viewers do not get.
+    pub async fn project_file(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: RevisionQuery,
+    ) -> Result<ProjectFile, ServiceError> {
+        principal.authorize(Role::Deployer, "project_file")?;
+        self.parts.projects.project_file(principal, name, query).await
     }
 
     pub async fn inspect_project(
@@ -148,7 +180,7 @@ impl Service {
         query: ImpactQuery,
     ) -> Result<Impact, ServiceError> {
         principal.authorize(Role::Viewer, "impact")?;
-        self.parts.projects.impact(principal, query, crate::backups::status::view).await
+        self.parts.projects.impact(principal, query, backup_status::view).await
     }
 
     pub async fn reserve_project_volume(

@@ -44,7 +44,23 @@ pub(super) async fn decide(
         all.insert(ticket, (Instant::now(), new));
         Ok(primary)
     };
-    manager.agent.store.look(decide).await?.map_err(|refusal| match refusal {
+    manager.agent.store.look(decide).await?.map_err(|refusal| refused(&namespace, refusal))
+}
+
+/// What `decide` would answer now, by the name of the node. It holds nothing.
+pub(super) async fn predict(
+    manager: &VolumeManager,
+    new: Addition,
+) -> Result<Option<String>, ServiceError> {
+    let decide = move |core: &Core, _| {
+        let primary = core.admit_mirror(&[], &new).map_err(|own| refused(&new.namespace, own))?;
+        Ok(primary.map(|node| core.node_name(&node)))
+    };
+    manager.agent.store.look(decide).await?
+}
+
+fn refused(namespace: &str, refusal: Refusal) -> ServiceError {
+    match refusal {
         Refusal::ClusterLimit => {
             cannot_replicate(format!("a cluster has at most {MIRRORS_MAX} replicated volumes")).hint("remove one first")
         }
@@ -53,7 +69,7 @@ pub(super) async fn decide(
                 .because(why)
                 .hint("remove a replicated volume, or have an admin raise it with `starling quota set`"),
         ),
-    })
+    }
 }
 
 /// Runs on the member that decided. With `is_done`, it first waits until its state shows the change.

@@ -161,6 +161,19 @@ impl VolumeManager {
             .ok_or_else(|| cannot_replicate(reasons.join("; ")))
     }
 
+    /// The name of the node on which `replicate` would create a volume now.
+    pub(crate) async fn predict_primary(
+        &self,
+        (namespace, name): Name,
+        wanted: Replication,
+        primary: Primary,
+    ) -> Result<Option<String>, ServiceError> {
+        let primaries =
+            spread::candidates(self, primary, &self.able_nodes(wanted, &[]).await?).await?;
+        super::admission::predict(self, Addition { namespace, name, size: wanted.size, primaries })
+            .await
+    }
+
     /// Creates a replicated volume, or converts a plain copy.
     pub(in crate::volumes) async fn replicate(
         &self,

@@ -1,5 +1,7 @@
 //! The form in which a revision stores a project's files: the same from every checkout, and without secrets.
 
+mod text;
+
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};

@@ -99,6 +99,8 @@ struct Original {
     bind: MountSpec,
     /// Whether a copy will not do: a service writes above or below it, or it was deployed in place.
     is_needed: bool,
+    /// Whether the deployed copy stands in for the files that the caller cannot send.
+    is_stored: bool,
 }
 
 impl Mounts {
@@ -273,7 +275,8 @@ impl Mounts {
             }
             Some(bind) => {
                 let is_needed = bound.is_some() || is_shared;
-                self.originals.push(Original { at: self.local.len(), bind, is_needed });
+                let is_stored = site.stored.is_some() && deployed_copy.is_some();
+                self.originals.push(Original { at: self.local.len(), bind, is_needed, is_stored });
                 LocalUse::Shipped
             }
             None if !is_written => LocalUse::Shipped,
@@ -358,9 +361,10 @@ impl Mounts {
         let tie = if system.is_empty() { tie } else { tie.max(Tie::Home) };
         let needs_original = |own: &Original| {
             let path = &self.local[own.at].source;
-            own.is_needed
-                || (site.inspect)(path).is_none()
-                || (spread == Spread::No && !(site.can_ship)(path))
+            let lacks_copy = || {
+                (site.inspect)(path).is_none() || (spread == Spread::No && !(site.can_ship)(path))
+            };
+            own.is_needed || (!own.is_stored && lacks_copy())
         };
         // Constraints choose among nodes that all have a host path, but only one has the project's files.
         let is_bound = self.local.iter().any(|mount| mount.how == LocalUse::Bound)
@@ -464,7 +468,7 @@ fn kept_copy(
     let reads_original = |task: &ProjectTask| {
         task.view.state.is_alive() && !task.shipped.iter().any(|copy| copy == target)
     };
-    let is_kept = if site.copies > 1 {
+    let is_kept = if site.copies > 1 || site.stored.is_some() {
         is_missing
     } else {
         !site.is_at_home && site.keeps_placement && job.tasks.iter().any(reads_original)

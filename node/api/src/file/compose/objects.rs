@@ -15,13 +15,14 @@ pub(super) fn translate(keys: &mut Keys<'_>, site: &Site<'_>, deployed: Option<&
             let source = grant["source"].as_str().unwrap_or_default();
             let (name, target) =
                 (project.resource_name(list, source), grant["target"].as_str().unwrap_or(source));
-            let file = project.document.value[list][source]["file"]
-                .as_str()
-                .and_then(|path| (site.inspect)(path.as_ref()));
+            let path = project.document.value[list][source]["file"].as_str();
+            let file = path.and_then(|path| (site.inspect)(path.as_ref()));
+            let is_stored_file = path.is_some() && site.stored.is_some();
             let before =
                 deployed.and_then(|job| job.spec.object_refs().find(|used| used.source == name));
             // The owner of a file on another machine means nothing to the container.
             let access = match (file, before) {
+                (None, Some(before)) if is_stored_file => before.access.unwrap_or_default(),
                 (None, _) => FileAccess::default(),
                 (Some(file), _) if site.is_at_home => file.access,
                 (Some(_), Some(before)) if site.home.directory.is_some() => {

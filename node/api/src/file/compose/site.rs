@@ -7,6 +7,7 @@ use gossip_core::container::{MountSpec, Use, is_guarded};
 use gossip_core::object_ref::FileAccess;
 
 use crate::file::project::{Facilities, Home, Hostnames, ProjectJob};
+use crate::file::revision::Definition;
 use crate::file::storage::Layout;
 use crate::job::Check;
 
@@ -25,6 +26,8 @@ pub struct Site<'a> {
     /// Whether a path of the caller is readable, and small enough to upload at each `up`.
     pub can_ship: &'a dyn Fn(&Path) -> bool,
     pub deployed: &'a [ProjectJob],
+    /// The current revision, for a caller that has no files. The project then keeps its own.
+    pub stored: Option<&'a Definition>,
     /// The names of the volumes that exist in the namespace.
     pub volumes: &'a BTreeSet<String>,
     /// The host paths that the project mounts, or has written.
@@ -58,6 +61,7 @@ impl<'a> Site<'a> {
             inspect: &|_| None,
             can_ship: &|_| false,
             deployed: &[],
+            stored: None,
             volumes: &NONE,
             paths: &NONE,
             hostnames: &UNNAMED,

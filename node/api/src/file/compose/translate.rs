@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::canonical::text;
 use super::keys::Keys;
-use super::mounts::{LocalMount, LocalUse};
+use super::mounts::LocalMount;
 use super::service;
 use super::{Project, Site, entries, invalid, items, networks, protection};
 use crate::file::project::{
@@ -69,6 +69,8 @@ pub struct StackObject {
 pub enum Content {
     File(PathBuf),
     Text(String),
+    /// The value that the project has.
+    Stored(Base64),
 }
 
 impl std::fmt::Debug for Content {
@@ -295,14 +297,16 @@ impl Project {
                             let next = "put the final value in `file` or `environment`";
                             return Err(protection::unsupported::refusal(&keys, key, next));
                         }
-                        let variable = keys
-                            .text("environment")
-                            .map(|it| self.variables.get(&it).cloned().ok_or(it));
-                        let variable = variable
-                            .transpose()
-                            .map_err(|it| keys.fail("environment", &format!("{it} is not set")))?;
-                        let text = keys.text("content").or(variable).map(Content::Text);
-                        let content = keys.text("file").map(|it| Content::File(it.into())).or(text);
+                        let variable = keys.text("environment");
+                        let value = variable.as_ref().and_then(|name| self.variables.get(name));
+                        let text = keys.text("content").or(value.cloned()).map(Content::Text);
+                        let file = keys.text("file").map(|it| Content::File(it.into()));
+                        let stored = site.stored.filter(|_| text.is_none() || file.is_some());
+                        let stored = stored.and_then(|own| self.stored_value(own, (kind, key)));
+                        if let (Some(name), None, None) = (&variable, value, &stored) {
+                            return Err(keys.fail("environment", &format!("{name} is not set")));
+                        }
+                        let content = stored.map(Content::Stored).or(file).or(text);
                         let content = content.ok_or_else(|| {
                             keys.fail("file", "it needs a file, environment, content or external")
                         })?;
@@ -373,6 +377,9 @@ impl Stack {
         for StackObject { kind, name, content } in &self.objects {
             let value = match content {
                 Content::Text(text) => text.clone().into_bytes(),
+                Content::Stored(value) => {
+                    data_encoding::BASE64.decode(value.0.as_bytes()).map_err(invalid)?
+                }
                 Content::File(path) => {
                     read(path, VALUE_BYTES_MAX).map_err(|error| match error.kind() {
                         ErrorKind::FileTooLarge => {
@@ -393,22 +400,6 @@ impl Stack {
             list.push(CreateObject { name: name.clone(), data });
         }
         Ok(all)
-    }
-
-    /// Refuses what an agent cannot do for a file that it got as text.
-    pub fn check_self_contained(&self) -> Result<(), Complaint> {
-        let needs_files = |job: &&StackJob| {
-            job.build.is_some()
-                || job.local.iter().any(|mount| {
-                    !matches!(mount.how, LocalUse::Bound | LocalUse::Replicated { is_new: false })
-                })
-        };
-        let Some(job) = self.jobs.iter().find(needs_files) else { return Ok(()) };
-        let why = format!(
-            "{} has a build or mounts a path of the project, and the agent cannot read the caller's files",
-            job.service
-        );
-        Err(invalid(why).hint("use `starling compose up`"))
     }
 
     pub fn parts(&self) -> Parts {

@@ -17,7 +17,7 @@ const EVERY_S: std::ops::RangeInclusive<u32> = 1..=24 * 3600;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GitSource {
-    /// Without a password or token.
+    /// The agent moves a password or token in it to the secrets.
     pub url: String,
     /// Null for the repository's default branch.
     pub branch: Option<String>,
@@ -33,6 +33,16 @@ pub struct GitSource {
     pub every_s: u32,
     /// For the first deployment from this source.
     pub copies: Option<u8>,
+}
+
+/// Returns an HTTP address without its login, and that login.
+pub fn split_login(url: &str) -> (String, Option<String>) {
+    let parts = url.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"));
+    let split = parts.and_then(|(scheme, rest)| {
+        let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
+        Some((format!("{scheme}://{}", &rest[login.len() + 1..]), Some(login.to_owned())))
+    });
+    split.unwrap_or_else(|| (url.to_owned(), None))
 }
 
 impl GitSource {
@@ -171,6 +181,15 @@ pub enum FollowOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_leaves_only_http_addresses() {
+        let split = split_login("https://ci:p@ss@git.example/a@b.git");
+        assert_eq!(split, ("https://git.example/a@b.git".to_owned(), Some("ci:p@ss".to_owned())));
+        for url in ["https://git.example/a@b", "ssh://git@host/a", "git@host:a"] {
+            assert_eq!(split_login(url), (url.to_owned(), None));
+        }
+    }
 
     #[test]
     fn only_remote_repositories_and_paths_inside_them_are_accepted() {

@@ -11,7 +11,7 @@ use super::follow::Follow;
 use super::{Home, Hostnames};
 use crate::file::checkout::Checkout;
 use crate::file::resources::ProfileNeeds;
-use crate::file::revision::{Guard, History};
+use crate::file::revision::{Guard, History, Source};
 use crate::file::storage::{FILES, Layout, Parts, is_within};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,6 +90,16 @@ impl ProjectRecord {
         }
         self.data_paths.extend(paths.iter().cloned());
         self.home = Some(home.clone());
+    }
+
+    /// The repository, checkout or other client whose next deployment replaces a file that is sent as text.
+    pub fn owner(&self) -> Option<Source> {
+        let followed = self.follow.git.as_ref().map(|git| Source::Git {
+            url: git.source.url.clone(),
+            commit: self.follow.commit.clone().unwrap_or_default(),
+        });
+        let last = self.history.origin().filter(|own| !matches!(own, Source::Git { .. }));
+        followed.or(last.cloned())
     }
 
     /// The directories from which it was deployed. The home stands in for one that was not recorded.

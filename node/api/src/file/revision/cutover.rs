@@ -97,6 +97,17 @@ pub struct Cutover {
 }
 
 impl Cutover {
+    /// What its stage does, for a user who follows it.
+    pub fn describe(&self) -> Option<String> {
+        Some(match self.stage {
+            Stage::Stop => "holding clients, and stopping the services".to_owned(),
+            Stage::Restore => "restoring the data".to_owned(),
+            Stage::Start => format!("trial: all services must work for {} s", self.trial?.trial_s),
+            Stage::Open => return None,
+            Stage::Revert { .. } => format!("returning to revision {}", self.leaves),
+        })
+    }
+
     /// Whether only the project's own tasks can reach it. Requests in flight still reach the
     /// revision that it leaves, and the checkpoint has their writes.
     pub fn is_sealed(&self) -> bool {

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::SourceFile;
 use crate::deploy::bare;
 use crate::file::project::{
     Condition, DEPENDS_ON_LABEL, Dependencies, Home, Replace, ServiceRequest, UpRequest,
@@ -103,6 +104,9 @@ pub struct Definition {
     pub prerequisites: Prerequisites,
     /// The services that an earlier revision has removed.
     pub removed: BTreeSet<String>,
+    /// Set if its file was sent as text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<SourceFile>,
 }
 
 fn object_name(kind: Kind, CreateObject { name, .. }: &CreateObject) -> ObjectName {
@@ -136,6 +140,7 @@ impl Definition {
             resources: BTreeMap::new(),
             prerequisites: Prerequisites::default(),
             removed: BTreeSet::new(),
+            file: None,
         }
     }
 
@@ -147,6 +152,7 @@ impl Definition {
             copies: request.copies.unwrap_or(self.copies),
             resources: model.resources,
             prerequisites: request.prerequisites.clone(),
+            file: request.file.clone(),
             ..self.on_node(request.home.clone())
         };
         next.services.retain(|name, _| {

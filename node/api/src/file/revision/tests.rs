@@ -88,7 +88,7 @@ fn failures_do_not_push_out_the_last_good_revision() {
     let mut deployed = Deployed::of(&["old", "good"]);
     for attempt in 0..30 {
         deployed.up(&app(&attempt.to_string()), "/a").expect("a changed checkout");
-        deployed.0.set_failed(deployed.0.number(), true);
+        deployed.0.set_failure(deployed.0.number(), Some("it exited"));
     }
     let slots = BTreeSet::from_iter(deployed.0.revisions.iter().map(|each| each.chunks.slot));
     assert_eq!((deployed.0.revisions.len(), slots.len()), (REVISIONS_MAX, REVISIONS_MAX));

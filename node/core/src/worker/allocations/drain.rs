@@ -4,7 +4,7 @@
 //! copies of services ──▶ stop in their turn, once another node has room; at the deadline all do
 //! a sole replica ─────▶ is replaced first, if it may run twice, and yields once that one is ready
 //! tasks of batches ────▶ end by themselves, or at the deadline and run anew elsewhere
-//! what keeps files here stays, unless those may be left behind
+//! what keeps files here stays, unless those may be left behind; so does a service that runs once
 //! ```
 //!
 //! Turns follow from the state, as those of an update do, so nodes that are drained together share
@@ -26,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::effect::Now;
 use crate::outbox::Outbox;
 use crate::policy::volumes::host_paths;
-use crate::policy::{budgets, feasibility, network, placer, replacement, volumes};
+use crate::policy::{budgets, feasibility, network, once, placer, replacement, volumes};
 use crate::view::View;
 use crate::worker::allocation::{Allocation, Cause};
 
@@ -116,7 +116,8 @@ impl Allocations {
     }
 
     fn may_go(&self, cluster: &Cluster, emptying: Emptying, it: &Allocation) -> bool {
-        emptying.leaves_files || !self.keeps_files(cluster, it)
+        emptying.leaves_files
+            || !(self.keeps_files(cluster, it) || is_irreplaceable(cluster, &it.claim))
     }
 
     /// What copies ask for that leave this node, or have left it and run nowhere yet: adverts may show
@@ -185,7 +186,11 @@ pub(crate) fn is_to_leave(cluster: &Cluster, node: &NodeId, claim: &Claim) -> bo
         volumes::keeps(cluster, &claim.slot, &claim.generation)
             || service_of(cluster, &claim.slot).is_some_and(is_held)
     };
-    emptied.is_some_and(|it| it.leaves_files || !has_files())
+    emptied.is_some_and(|it| it.leaves_files || !(has_files() || is_irreplaceable(cluster, claim)))
+}
+
+fn is_irreplaceable(cluster: &Cluster, claim: &Claim) -> bool {
+    cluster.state().spec(&claim.generation.spec).is_some_and(once::is_irreplaceable)
 }
 
 /// Whether a replica on a draining node serves until its replacement is ready.

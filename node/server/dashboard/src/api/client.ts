@@ -5,7 +5,7 @@ import type { Failure } from "./types";
 
 const TOKEN_KEY = "starling.token";
 
-/** Kept in sessionStorage, so it survives a reload and ends with the tab. */
+/** Kept in sessionStorage, so it survives a reload and ends with the last tab that has it. */
 export const token = new Store(sessionStorage.getItem(TOKEN_KEY));
 token.subscribe((value) =>
   value === null ? sessionStorage.removeItem(TOKEN_KEY) : sessionStorage.setItem(TOKEN_KEY, value),
@@ -58,11 +58,12 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   if (body !== undefined) headers.set("Content-Type", "application/json");
   const init = { method, headers, signal, body: JSON.stringify(body), cache: "no-store" } as const;
   const response = await fetch(path, init);
+  // A late reply to an earlier login must neither reach the current one, nor end it.
+  if (bearer && bearer !== token.value) throw new Error("the login has ended");
   if (response.ok) return response;
 
   const reply: { error?: Failure } | null = await response.json().catch(() => null);
   const failure = reply?.error ?? { code: "http", message: `HTTP status ${response.status}` };
-  // A late reply to an earlier login must not end the current one.
   if (response.status === 401 && bearer && bearer === token.value) {
     loginError.set(failure);
     token.set(null);

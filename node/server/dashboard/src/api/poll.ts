@@ -1,16 +1,16 @@
 // Keeps the reply of a read request current.
 //
 // Listings run on the agent's event loop and compete with scheduling. So a hidden tab sends
-// nothing, and a request that is slow to answer is repeated less often.
+// nothing, and a request that keeps the agent busy is repeated less often. A slow link does not count.
 
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { Store, useStore } from "../store";
 import { ApiError, type RequestOptions, send } from "./client";
 
 export const POLL_MS = 2000;
-const BACKOFF_MAX_MS = 15_000;
-/** The pause after a request, as a multiple of its duration. */
-const BACKOFF_FACTOR = 100;
+const BACKOFF_MAX_MS = 8000;
+/** The pause after a request, as a multiple of the time that the agent has spent on it. */
+const BACKOFF_FACTOR = 50;
 const TIMEOUT_MS = 15_000;
 
 export const visible = new Store(!document.hidden);
@@ -18,9 +18,25 @@ document.addEventListener("visibilitychange", () => visible.set(!document.hidden
 
 const revision = new Store(0);
 
+/** When each of the page's frequent polls last got a reply. */
+export const replyTimes = new Map<symbol, number>();
+
+function agentMilliseconds(response: Response): number {
+  return Number(/dur=([\d.]+)/.exec(response.headers.get("Server-Timing") ?? "")?.[1] ?? 0);
+}
+
 /** Reloads everything on the page now. */
 export function refreshAll(): void {
   revision.set(revision.value + 1);
+}
+
+/** Reloads everything on the page when the value changes. */
+export function useRefreshOn(value: string | number): void {
+  const seen = useRef(value);
+  useEffect(() => {
+    if (seen.current !== value) refreshAll();
+    seen.current = value;
+  }, [value]);
 }
 
 /** Resolves after the delay, or as soon as the signal aborts. */
@@ -54,6 +70,15 @@ export function usePoll<T>(
   const [state, setState] = useState<Resource<T> & { path?: string }>({});
   const isVisible = useStore(visible);
   const currentRevision = useStore(revision);
+  const current: Resource<T> = state.path === path ? state : {};
+  const { loadedAt } = current;
+
+  useEffect(() => {
+    if (!loadedAt || intervalMs > POLL_MS) return;
+    const key = Symbol();
+    replyTimes.set(key, loadedAt);
+    return () => void replyTimes.delete(key);
+  }, [loadedAt, intervalMs]);
 
   // biome-ignore lint/correctness/useExhaustiveDependencies: a new revision restarts the loop
   useEffect(() => {
@@ -65,12 +90,13 @@ export function usePoll<T>(
       let previousMs = 0;
       while (!signal.aborted) {
         const started = performance.now();
-        let elapsedMs = 0;
+        let busyMs = 0;
         try {
           const timeout = AbortSignal.timeout(request?.timeoutMs ?? TIMEOUT_MS);
           const options = { ...request, signal: AbortSignal.any([signal, timeout]) };
-          const data: T = await (await send(`/v1${path}`, options)).json();
-          elapsedMs = performance.now() - started;
+          const response = await send(`/v1${path}`, options);
+          const data: T = await response.json();
+          busyMs = agentMilliseconds(response);
           if (!signal.aborted) setState({ path, data, loadedAt: Date.now() });
         } catch (cause) {
           if (signal.aborted) return;
@@ -79,13 +105,13 @@ export function usePoll<T>(
             old.path === path && error.status !== 404 ? { ...old, error } : { path, error },
           );
         }
-        const backoffMs = Math.min(previousMs, elapsedMs) * BACKOFF_FACTOR;
-        previousMs = elapsedMs;
-        await sleep(Math.max(intervalMs, Math.min(backoffMs, BACKOFF_MAX_MS)), signal);
+        const backoffMs = Math.min(Math.min(previousMs, busyMs) * BACKOFF_FACTOR, BACKOFF_MAX_MS);
+        previousMs = busyMs;
+        await sleep(Math.max(intervalMs - (performance.now() - started), backoffMs), signal);
       }
     })();
     return () => controller.abort();
   }, [path, intervalMs, request, isVisible, currentRevision]);
 
-  return state.path === path ? state : {};
+  return current;
 }

@@ -16,7 +16,7 @@ export interface Collector<T> {
   snapshot(): T;
 }
 
-async function* readLines(response: Response): AsyncGenerator<string[]> {
+export async function* readLines(response: Response): AsyncGenerator<string[]> {
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   let partial = "";
   while (reader) {
@@ -51,6 +51,11 @@ export async function runOperation<T>(
   throw new Error("the connection closed before the agent reported a result");
 }
 
+export interface Streamed<T> extends Resource<T> {
+  /** Whether a finite stream has ended. */
+  isComplete?: boolean;
+}
+
 /**
  * Follows `/v1${path}`. A finite stream is not reopened after it ends cleanly.
  * `createCollector` must be a stable function.
@@ -59,8 +64,8 @@ export function useStream<T>(
   path: string,
   createCollector: () => Collector<T>,
   lifetime: "finite" | "endless",
-): Resource<T> {
-  const [state, setState] = useState<Resource<T>>({});
+): Streamed<T> {
+  const [state, setState] = useState<Streamed<T>>({});
   const isVisible = useStore(visible);
 
   useEffect(() => {
@@ -92,12 +97,12 @@ export function useStream<T>(
       while (!signal.aborted) {
         try {
           await follow();
-          if (lifetime === "finite") return;
+          if (lifetime === "finite") return setState((old) => ({ ...old, isComplete: true }));
         } catch (cause) {
           if (signal.aborted) return;
           const error = ApiError.from(cause);
           setState((old) => ({ ...old, error }));
-          if (error.status === 403) return;
+          if (error.status === 403 || error.status === 422) return;
         }
         await sleep(POLL_MS, signal);
       }

@@ -22,6 +22,8 @@ export interface Problem {
   subject: string;
   /** The job's id. */
   job?: string;
+  namespace?: string;
+  project?: string;
   /** The node's name. */
   node?: string;
   since: number;
@@ -56,6 +58,8 @@ export interface Status {
   jobs_live: number;
   tasks_running: number;
   warnings: string[];
+  /** Critical ones come first. */
+  problems: Problem[];
   removed?: { by: { name: string } };
 }
 
@@ -127,10 +131,15 @@ export interface ImageSpec {
   platform?: string;
 }
 
+interface Bind {
+  source: string;
+  read_only?: boolean;
+}
+
 export interface ContainerSpec {
   root: { image?: ImageSpec; path?: string };
   ports?: Port[];
-  mounts?: { volume?: { name: string; target: string } }[];
+  mounts?: { volume?: { name: string; target: string; read_only?: boolean }; bind?: Bind }[];
   networking?: Omit<PublishedPorts, "ports">;
 }
 
@@ -241,19 +250,6 @@ export interface Verdict {
   pending: boolean;
   /** Follows the name of a project or a file, and includes the fix. */
   text: string;
-}
-
-export interface ProjectSummary {
-  name: string;
-  namespace: string;
-  copies?: number | null;
-  verdict?: Verdict | null;
-}
-
-export interface ApplyReport {
-  items: JobReport[];
-  warnings?: string[];
-  verdict?: Verdict;
 }
 
 export interface Framework {
@@ -429,6 +425,34 @@ export interface ClusterEvent {
   operation?: string;
   target?: string;
   [field: string]: unknown;
+}
+
+export interface Reboot {
+  state: "none" | "running" | "halted" | "done";
+  nodes: { node: string; step: string; note: string | null }[];
+  error: string | null;
+}
+
+export interface Tiebreaker {
+  repository: string | null;
+  volumes: { volume: string; votes: boolean; voters: string[] }[];
+  problems: string[];
+}
+
+export interface JobImpact {
+  name: string;
+  namespace: string;
+  outcome: "moves" | "continues" | "stops";
+  to: string | null;
+  reason: string | null;
+  fix: string | null;
+}
+
+export interface NodeImpact {
+  node: string;
+  jobs: JobImpact[];
+  /** What no other node has. */
+  data: { kind: string; namespace: string; name: string; backup: number | null }[];
 }
 
 export interface Build {

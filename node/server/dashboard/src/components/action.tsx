@@ -23,6 +23,11 @@ interface ActionProps {
   run: (form: FormData, operation: Operation) => Promise<VNode | undefined>;
 }
 
+/** The trimmed text of a form's field, unless it is empty. */
+export function field(form: FormData, name: string): string | undefined {
+  return String(form.get(name) ?? "").trim() || undefined;
+}
+
 export function Action(props: ActionProps) {
   // A dialog's `close` event is queued, and can arrive after the next one was opened.
   const [opened, setOpened] = useState(0);
@@ -42,7 +47,9 @@ export function Action(props: ActionProps) {
   );
 }
 
-function Dialog(props: ActionProps & { onClose: () => void }) {
+function Dialog(latest: ActionProps & { onClose: () => void }) {
+  // The user confirms what the dialog said when it opened, whatever the page shows by then.
+  const [props] = useState(latest);
   const dialog = useRef<HTMLDialogElement>(null);
   const titleId = useId();
   const [isBusy, setBusy] = useState(false);
@@ -62,11 +69,12 @@ function Dialog(props: ActionProps & { onClose: () => void }) {
       const shown = await props.run(new FormData(form), { signal: closed.signal, onProgress });
       if (shown) setResult(shown);
       else dialog.current?.close();
-      refreshAll();
     } catch (error) {
       setFailure(ApiError.from(error).failure);
     } finally {
       setBusy(false);
+      // A failed action may have changed something too.
+      refreshAll();
     }
   }
 

@@ -14,11 +14,13 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
     "primary",
     "in-sync",
     "complete",
+    "done",
   ],
   warn: [
     ...["pending", "starting", "stopping", "restarting", "paused", "updating", "moving"],
     ...["suspect", "cordoned", "draining", "disconnected", "relayed", "not ready"],
-    ...["syncing", "stale", "partial", "drill"],
+    ...["syncing", "stale", "partial", "drill", "deploying", "applying", "waiting", "degraded"],
+    ...["rebooting", "recovering"],
   ],
   bad: [
     "failed",
@@ -31,6 +33,7 @@ const STATES: Record<Exclude<Tone, "neutral">, string[]> = {
     "conflict",
     "down",
     "damaged",
+    "halted",
   ],
 };
 

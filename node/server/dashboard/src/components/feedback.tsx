@@ -3,6 +3,7 @@
 import type { ComponentChildren } from "preact";
 import type { Resource } from "../api/poll";
 import type { Failure } from "../api/types";
+import * as format from "../format";
 
 /** The agent's messages put commands between backticks. */
 export function withCode(text: string) {
@@ -14,7 +15,7 @@ export function withCode(text: string) {
 export function ErrorBox({ failure }: { failure: Failure }) {
   return (
     <div class="notice bad" role="alert" data-code={failure.code}>
-      <strong>Error: {failure.message}</strong>
+      <strong>Error: {withCode(failure.message)}</strong>
       {failure.why?.map((cause) => (
         <p key={cause} class="preserve">
           {cause}
@@ -27,6 +28,18 @@ export function ErrorBox({ failure }: { failure: Failure }) {
 
 export function Warning({ children }: { children: ComponentChildren }) {
   return <div class="notice warn">{children}</div>;
+}
+
+export function Warnings({ warnings = [] }: { warnings?: string[] }) {
+  if (warnings.length === 0) return null;
+  return (
+    <div class="notice warn" data-testid="warnings">
+      <strong>{format.count(warnings.length, "warning")}</strong>
+      {warnings.map((warning, index) => (
+        <p key={index}>{withCode(warning)}</p>
+      ))}
+    </div>
+  );
 }
 
 export function Empty({ children }: { children: ComponentChildren }) {

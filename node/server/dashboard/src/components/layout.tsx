@@ -2,6 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
+import * as format from "../format";
 
 interface PageHeaderProps {
   title: string;
@@ -43,11 +44,14 @@ export function Labels({ labels = {} }: { labels?: Record<string, string> }) {
   const entries = Object.entries(labels);
   if (entries.length === 0) return null;
   return (
-    <ul class="labels" aria-label="Labels">
-      {entries.map(([name, value]) => (
-        <li key={name}>{value ? `${name}=${value}` : name}</li>
-      ))}
-    </ul>
+    <details>
+      <summary>{format.count(entries.length, "label")}</summary>
+      <ul class="labels" aria-label="Labels">
+        {entries.map(([name, value]) => (
+          <li key={name}>{value ? `${name}=${value}` : name}</li>
+        ))}
+      </ul>
+    </details>
   );
 }
 

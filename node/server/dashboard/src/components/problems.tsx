@@ -1,7 +1,9 @@
 // Entries of the agent's problem list. The dashboard derives no problems of its own.
 
-import { usePoll } from "../api/poll";
-import type { Page, Problem } from "../api/types";
+import { useContext } from "preact/hooks";
+import { projectHref } from "../api/projects";
+import { StatusContext } from "../api/session";
+import type { Problem } from "../api/types";
 import * as format from "../format";
 import { href } from "../router";
 import { Badge } from "./badge";
@@ -14,8 +16,11 @@ export const SEVERITY_TONES = { critical: "bad", warning: "warn" } as const;
 
 export const isBackupCode = (code: string) => code.startsWith("backup_") || code === "drill";
 
-function subjectHref({ code, subject, job, node }: Problem): string | undefined {
+function subjectHref(problem: Problem): string | undefined {
+  const { code, subject, job, node, namespace, project } = problem;
   if (job) return href(["jobs", job]);
+  if (namespace && project) return projectHref({ namespace, name: project });
+  if (code === "reboot_halted" || code === "tiebreaker_failing") return href(["maintenance"]);
   if (node === subject) return href(["nodes", node]);
   if (code.startsWith("volume_")) return href(["volumes"]);
   if (isBackupCode(code)) return href(["backups"]);
@@ -106,11 +111,11 @@ export function ProblemList({ problems }: { problems: Problem[] }) {
 
 /** The current problems that concern one page. */
 export function RelatedProblems({ matches }: { matches: (problem: Problem) => boolean }) {
-  const { data, error } = usePoll<Page<Problem>>("/problems");
+  const { data, error } = useContext(StatusContext);
   return (
     <>
       {error && !error.isOffline && <ErrorBox failure={error.failure} />}
-      <ProblemList problems={data?.items.filter(matches) ?? []} />
+      <ProblemList problems={data?.problems.filter(matches) ?? []} />
     </>
   );
 }

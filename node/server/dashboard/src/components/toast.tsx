@@ -1,6 +1,6 @@
 // Reports the result of an action. It lives in the shell, so it outlasts the action's button.
 
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { Accepted } from "../api/types";
 import { Store, useStore } from "../store";
 
@@ -19,6 +19,8 @@ export function notify(message: string, warnings: string[] = []): void {
 }
 
 export function Toast() {
+  // Each login mounts it anew, and must not see what the previous one was told.
+  useState(() => toast.set(undefined));
   const current = useStore(toast);
   useEffect(() => {
     if (!current || current.warnings.length > 0) return;
@@ -28,7 +30,7 @@ export function Toast() {
   return (
     <div role="status">
       {current && (
-        <div class={`toast notice ${current.warnings.length > 0 ? "warn" : "good"}`}>
+        <div class={`toast notice ${current.warnings.length > 0 ? "warn" : "neutral"}`}>
           <div>
             <strong>{current.message}</strong>
             {current.warnings.map((warning) => (

@@ -1,15 +1,15 @@
-// Runs and verifies backups, and restores a volume under a new name.
+// Runs and verifies backups, and restores a volume.
 
-import { useId } from "preact/hooks";
+import { useId, useState } from "preact/hooks";
+import { get } from "../api/client";
+import { usePoll } from "../api/poll";
 import { type Operation, runOperation } from "../api/stream";
-import type { BackupReport, BackupStatus, RestoreReport } from "../api/types";
-import { Action } from "../components/action";
+import type { BackupReport, BackupStatus, Page, RestoreReport, Volume } from "../api/types";
+import { Action, field } from "../components/action";
 import { Badge } from "../components/badge";
 import { Warning, withCode } from "../components/feedback";
 import { Facts } from "../components/layout";
 import * as format from "../format";
-
-const field = (form: FormData, name: string) => String(form.get(name)).trim() || undefined;
 
 const warnings = (texts: string[]) =>
   texts.map((text) => <Warning key={text}>{withCode(text)}</Warning>);
@@ -62,58 +62,102 @@ export function VerifyAction() {
   );
 }
 
+/** A project's named volume is saved as a part of its project volume. */
+function lastGoodBackups({ volumes = {} }: BackupStatus, all: Volume[]) {
+  const parts = all.flatMap((volume) => {
+    const name = volume.replaced_by;
+    const last = name && volumes[format.qualifiedName({ ...volume, name })];
+    return last ? [[format.qualifiedName(volume), last] as const] : [];
+  });
+  return { ...volumes, ...Object.fromEntries(parts) };
+}
+
 /** The volume's name is free text, because older backups have volumes that were since deleted. */
-export function RestoreAction({ status: { volumes = {} } }: { status: BackupStatus }) {
+function RestoreFields({ volume }: { volume?: string }) {
   const listId = useId();
-  async function run(form: FormData, operation: Operation) {
-    const [name = "", new_name = "", from, chosen] = ["volume", "new_name", "from", "backup"].map(
-      (key) => field(form, key),
-    );
-    const body = { backup: { id: chosen ?? volumes[name]?.id }, volume: { name, new_name, from } };
-    const report = await runOperation<RestoreReport>("/backups/restore", body, operation);
-    return (
-      <>
-        <p role="status">
-          Restored {name} as {report.volumes.join(", ")} from backup{" "}
-          <code>{report.id.slice(0, 12)}</code>
-          {report.time && ` of ${format.dateAndAge(report.time)}`}.
-        </p>
-        {warnings(report.notices)}
-      </>
-    );
-  }
+  const [replaces, setReplaces] = useState(false);
+  const status = usePoll<BackupStatus>("/backups/status").data;
+  const all = usePoll<Page<Volume>>("/volumes").data?.items;
+  const text = { autocomplete: "off", spellcheck: false } as const;
+  // The agent's hints name the flags of `starling backup restore`.
   return (
-    <Action
-      name="restore"
-      label="Restore a volume"
-      confirmLabel="Restore"
-      title="Restore a volume under a new name"
-      run={run}
-    >
+    <>
       <label>
         Volume in the backup
-        <input name="volume" list={listId} required autocomplete="off" spellcheck={false} />
+        <input name="volume" list={listId} required defaultValue={volume} {...text} />
       </label>
       <datalist id={listId}>
-        {Object.keys(volumes).map((name) => (
+        {Object.keys(status && all ? lastGoodBackups(status, all) : {}).map((name) => (
           <option key={name} value={name} />
         ))}
       </datalist>
       <label>
-        New name, or NAMESPACE/NAME
-        <input name="new_name" required autocomplete="off" spellcheck={false} />
+        New name, or NAMESPACE/NAME (--as)
+        <input name="new_name" disabled={replaces} {...text} />
+      </label>
+      <label class="check notice bad">
+        <input
+          type="checkbox"
+          name="replace"
+          onChange={(event) => setReplaces(event.currentTarget.checked)}
+        />
+        Overwrite the volume's present data instead (--replace). Stop its services first.
       </label>
       <label>
         Backup ID (default: the volume's last good backup)
-        <input name="backup" autocomplete="off" spellcheck={false} />
+        <input name="backup" {...text} />
       </label>
-      <label>
-        From node (only if the backup has several copies)
-        <input name="from" autocomplete="off" spellcheck={false} />
-      </label>
-      <p class="muted">
-        No data is overwritten. The restore stops if you close this dialog or leave the page.
+      <div class="compose-options">
+        <label>
+          Copy of node (--from)
+          <input name="from" placeholder="If there are several" {...text} />
+        </label>
+        <label>
+          Onto node (--node)
+          <input name="node" placeholder="The same" {...text} />
+        </label>
+      </div>
+      <p class="muted">The restore stops if you close this dialog or leave the page.</p>
+    </>
+  );
+}
+
+const RESTORE_FIELDS = ["volume", "new_name", "from", "node", "backup"];
+
+async function restore(form: FormData, operation: Operation) {
+  const [name = "", new_name, from, node, chosen] = RESTORE_FIELDS.map((key) => field(form, key));
+  const [status, { items }] = await Promise.all([
+    get<BackupStatus>("/backups/status"),
+    get<Page<Volume>>("/volumes"),
+  ]);
+  const body = {
+    backup: { id: chosen ?? lastGoodBackups(status, items)[name]?.id },
+    volume: { name, new_name, from, node, replace: form.has("replace") },
+  };
+  const report = await runOperation<RestoreReport>("/backups/restore", body, operation);
+  return (
+    <>
+      <p role="status">
+        Restored {name}
+        {new_name && ` as ${report.volumes.join(", ")}`} from backup{" "}
+        <code>{report.id.slice(0, 12)}</code>
+        {report.time && ` of ${format.dateAndAge(report.time)}`}.
       </p>
+      {warnings(report.notices)}
+    </>
+  );
+}
+
+export function RestoreAction({ label, volume }: { label?: string; volume?: string }) {
+  return (
+    <Action
+      name="restore"
+      label={label ?? "Restore a volume"}
+      confirmLabel="Restore"
+      title="Restore a volume"
+      run={restore}
+    >
+      <RestoreFields volume={volume} />
     </Action>
   );
 }

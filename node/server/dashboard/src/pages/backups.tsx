@@ -128,7 +128,7 @@ export function BackupsPage() {
           <>
             {!data.drill && <RunAction />}
             <VerifyAction />
-            <RestoreAction status={data} />
+            <RestoreAction />
           </>
         )}
       </PageHeader>

@@ -1,7 +1,5 @@
 // Maps the address to a page.
 
-import type { Resource } from "../api/poll";
-import type { Status } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { useRoute } from "../router";
@@ -13,17 +11,23 @@ import { FrameworksPage } from "./frameworks";
 import { ImagesPage } from "./images";
 import { JobPage } from "./job";
 import { JobsPage } from "./jobs";
+import { MaintenancePage } from "./maintenance";
 import { NetworksPage } from "./networks";
 import { NodePage } from "./node";
 import { OverviewPage } from "./overview";
+import { ProjectPage } from "./project";
 import { SecretsPage } from "./secrets";
 import { VolumesPage } from "./volumes";
 
-export function CurrentPage({ status }: { status: Resource<Status> }) {
+export function CurrentPage() {
   const [section = "nodes", id, tab] = useRoute().path;
   switch (section) {
     case "nodes":
-      return id ? <NodePage id={id} /> : <OverviewPage status={status} />;
+      return id ? <NodePage id={id} /> : <OverviewPage />;
+    case "projects":
+      return id ? <ProjectPage id={id} tab={tab} /> : <OverviewPage />;
+    case "maintenance":
+      return <MaintenancePage />;
     case "jobs":
       return id ? <JobPage id={id} tab={tab} /> : <JobsPage />;
     case "deploy":

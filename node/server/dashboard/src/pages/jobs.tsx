@@ -1,24 +1,20 @@
 // The list of jobs, grouped by Compose project.
 
 import { Fragment } from "preact";
-import { usePoll } from "../api/poll";
-import { useHasRole, useNamespace } from "../api/session";
-import type { Job, ProjectSummary } from "../api/types";
+import { projectOf, SERVICE_LABEL } from "../api/projects";
+import { useHasRole } from "../api/session";
+import type { Job } from "../api/types";
 import { Empty } from "../components/feedback";
 import { PageHeader } from "../components/layout";
 import { NodeLinks } from "../components/node-links";
 import { Paged } from "../components/paged";
+import { ProjectLink } from "../components/project-facts";
 import { Table } from "../components/table";
-import { VerdictLine } from "../components/verdict";
 import * as format from "../format";
 import { href, updateQuery, useRoute } from "../router";
 import { describePorts } from "./job/spec";
 import { codeLines, JobBadges, progressText } from "./job/summary";
-import { PROJECT_LABEL, ProjectActions, ProjectLink, projectOf } from "./project";
 
-const SERVICE_LABEL = "com.docker.compose.service";
-/** Each request makes the agent evaluate the loss of every node. */
-const VERDICT_POLL_MS = 10_000;
 /** The job's page lists the images and ports beyond these. */
 const LINES_MAX = 3;
 
@@ -75,39 +71,24 @@ function JobTable({ project, jobs }: { project: string; jobs: Job[] }) {
   );
 }
 
-function ProjectHeading({ jobs: [first], all }: { jobs: Job[]; all: boolean }) {
+function ProjectHeading({ jobs: [first] }: { jobs: Job[] }) {
   const project = first && projectOf(first);
   if (!project) return null;
   return (
     <h2>
-      Project <ProjectLink project={project} query={{ all }} />
+      Project <ProjectLink project={project} />
     </h2>
   );
-}
-
-function ProjectVerdict({ name, projects }: { name: string; projects?: ProjectSummary[] }) {
-  const summary = projects?.find((project) => format.qualifiedName(project) === name);
-  const wantsFailover = (summary?.copies ?? 1) > 1;
-  return <VerdictLine subject={name} verdict={summary?.verdict} wantsFailover={wantsFailover} />;
 }
 
 export function JobsPage() {
   const { query } = useRoute();
   const canDeploy = useHasRole("deployer");
-  const ownNamespace = useNamespace() ?? "default";
-  const [search, name] = [query.get("search") ?? "", query.get("project")];
-  const project = name ? { name, namespace: query.get("namespace") ?? ownNamespace } : undefined;
-  const all = query.has("all");
-  const labels = project && `${PROJECT_LABEL}=${project.name}`;
-  const projects = usePoll<{ items: ProjectSummary[] }>("/projects", VERDICT_POLL_MS).data?.items;
-  // Projects in different namespaces can have the same name.
-  const groupsOf = (jobs: Job[]) =>
-    byProject(jobs.filter((job) => !project || job.namespace === project.namespace));
+  const [search, all] = [query.get("search") ?? "", query.has("all")];
   return (
     <>
-      <PageHeader title={project ? `Project ${format.qualifiedName(project)}` : "Jobs"}>
-        {canDeploy && project && <ProjectActions project={project} />}
-        {canDeploy && !project && (
+      <PageHeader title="Jobs">
+        {canDeploy && (
           <a class="button primary" href={href(["deploy"])}>
             Deploy
           </a>
@@ -130,15 +111,14 @@ export function JobsPage() {
           Include older finished jobs
         </label>
       </div>
-      <Paged<Job> path={["jobs"]} query={{ all, search, labels }}>
+      <Paged<Job> path={["jobs"]} query={{ all, search }}>
         {(jobs) =>
-          groupsOf(jobs).length === 0 ? (
-            <Empty>{search || project ? "No jobs match." : "No jobs."}</Empty>
+          jobs.length === 0 ? (
+            <Empty>{search ? "No jobs match." : "No jobs."}</Empty>
           ) : (
-            groupsOf(jobs).map(([name, members]) => (
+            byProject(jobs).map(([name, members]) => (
               <Fragment key={name}>
-                {!project && <ProjectHeading jobs={members} all={all} />}
-                <ProjectVerdict name={name} projects={projects} />
+                <ProjectHeading jobs={members} />
                 <JobTable project={name} jobs={members} />
               </Fragment>
             ))

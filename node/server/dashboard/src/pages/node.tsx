@@ -1,12 +1,14 @@
 // One node: its details, its tasks, and cordon and drain.
 
+import { Fragment } from "preact";
 import { post } from "../api/client";
 import { usePoll } from "../api/poll";
 import { useHasRole } from "../api/session";
-import type { ClusterNode, Page, Task } from "../api/types";
+import type { ClusterNode, NodeImpact, Page, Task } from "../api/types";
 import { Action } from "../components/action";
 import { Empty, Loaded } from "../components/feedback";
 import { NodeResources, useHostUsage } from "../components/host-usage";
+import { IMPACT_POLL_MS, ImpactCard } from "../components/impact";
 import { Facts, Labels, PageHeader } from "../components/layout";
 import { Paged } from "../components/paged";
 import { RelatedProblems } from "../components/problems";
@@ -45,7 +47,8 @@ function NodeActions({ node }: { node: ClusterNode }) {
       <Action name="drain" label="Drain" title={`Drain ${node.name}?`} destructive run={drain}>
         <p>
           The node is cordoned and its services move to other nodes. Batch tasks may finish until
-          the deadline. Tasks with volumes stay.
+          the deadline. Tasks with plain volumes or host paths keep running here, and so do Compose
+          services without <code>restart</code>.
         </p>
         <label>
           Deadline in minutes
@@ -54,6 +57,16 @@ function NodeActions({ node }: { node: ClusterNode }) {
       </Action>
     </>
   );
+}
+
+function Loss({ node }: { node: ClusterNode }) {
+  const { data } = usePoll<Page<NodeImpact>>(url(["impact"], { node: node.id }), IMPACT_POLL_MS);
+  return data?.items.map((impact) => (
+    <Fragment key={impact.node}>
+      <h2>If this node is lost</h2>
+      <ImpactCard impact={impact} />
+    </Fragment>
+  ));
 }
 
 export function NodePage({ id }: { id: string }) {
@@ -99,6 +112,7 @@ export function NodePage({ id }: { id: string }) {
               <Paged<Task> path={["tasks"]} query={{ node: node.id }}>
                 {(tasks) => <TaskTable tasks={tasks} />}
               </Paged>
+              <Loss node={node} />
             </>
           )
         }

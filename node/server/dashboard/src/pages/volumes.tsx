@@ -15,7 +15,7 @@ import * as format from "../format";
 import { href } from "../router";
 
 /** Measuring sizes reads every volume's directory tree, so the states are polled separately. */
-const SIZES_POLL_MS = 30_000;
+export const SIZES_POLL_MS = 30_000;
 
 const copyKey = (copy: VolumeCopy) => `${copy.node}/${copy.id}`;
 
@@ -29,7 +29,7 @@ const perCopy =
       </div>
     ));
 
-function CopyState({ copy: { reachable, mirror, state } }: { copy: VolumeCopy }) {
+export function CopyState({ copy: { reachable, mirror, state } }: { copy: VolumeCopy }) {
   return (
     <span class="inline">
       <Badge state={reachable ? (mirror?.state ?? state) : "unreachable"} />

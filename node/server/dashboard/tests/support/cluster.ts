@@ -1,7 +1,15 @@
 // Three agents. The tests open the dashboard of the first.
 
 import { execFileSync } from "node:child_process";
-import { chmodSync, mkdtempSync, rmSync } from "node:fs";
+import {
+  chmodSync,
+  copyFileSync,
+  mkdirSync,
+  mkdtempSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect } from "@playwright/test";
@@ -89,6 +97,18 @@ export class Cluster {
     const libraries = execFileSync("ldd", ["/bin/sleep"]).toString().match(/\/\S+/g) ?? [];
     const paths = ["/bin/sleep", ...libraries, ...files].map((path) => path.slice(1));
     const archive = execFileSync("tar", ["-ch", "-C", "/", ...paths], { maxBuffer: 2 ** 26 });
+    await this.n1.cli(["image", "import", "-", name], archive);
+  }
+
+  /** Imports an image with a shell, `sleep` and `cat`. Images of different names differ. */
+  async importShell(name: string): Promise<void> {
+    const root = mkdtempSync(join(this.directory, "image-"));
+    chmodSync(root, 0o755);
+    mkdirSync(join(root, "bin"));
+    copyFileSync("/bin/busybox", join(root, "bin/sh"));
+    for (const applet of ["sleep", "cat", "seq"]) symlinkSync("sh", join(root, "bin", applet));
+    writeFileSync(join(root, "name"), name);
+    const archive = execFileSync("tar", ["-c", "-C", root, "."], { maxBuffer: 2 ** 26 });
     await this.n1.cli(["image", "import", "-", name], archive);
   }
 

@@ -4,16 +4,15 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { expect, type Locator, type Page } from "@playwright/test";
 import type Axe from "axe-core";
+import type { ProjectHealth } from "../../src/api/project-types";
 import type { Problem } from "../../src/api/types";
 import type { Agent } from "./agent";
 
 const axe: typeof Axe = createRequire(import.meta.url)("axe-core");
 
-export class Dashboard {
-  constructor(
-    readonly page: Page,
-    readonly agent: Agent,
-  ) {}
+/** A page on any agent. */
+export class Browser {
+  constructor(readonly page: Page) {}
 
   get identity(): Locator {
     return this.page.getByTestId("identity");
@@ -31,28 +30,45 @@ export class Dashboard {
     return this.page.locator(`[data-problem=${code}]`);
   }
 
-  /** The agents rightly warn if this machine's disk is nearly full. Nothing else may be listed. */
-  async expectHealthy(): Promise<void> {
-    await expect(async () => {
-      const { items } = await this.agent.api<{ items: Problem[] }>("/problems");
-      expect(items.filter(({ code }) => code !== "disk_filling")).toEqual([]);
-      expect(await this.page.locator("[data-problem]").count()).toBe(items.length);
-      expect(await this.health.getAttribute("data-state")).toBe(
-        items.length > 0 ? "warning" : "healthy",
-      );
-    }).toPass({ intervals: [200], timeout: 60_000 });
+  get projectHealth(): Locator {
+    return this.page.getByTestId("project-health");
   }
 
-  /** Logs in as an admin through `starling ui`. */
-  async open(path = "/"): Promise<void> {
-    await this.page.goto(await this.agent.loginLink());
-    await expect(this.identity).toBeVisible();
-    await this.go(path);
+  async expectProject(health: ProjectHealth, revision?: number): Promise<void> {
+    if (revision) await expect(this.fact("Revision")).toHaveText(new RegExp(`^${revision},`));
+    await expect(this.projectHealth).toHaveAttribute("data-health", health);
   }
 
-  /** Submits a token on the agent's HTTPS listener. */
-  async submitToken(token: string): Promise<void> {
-    await this.page.goto(await this.agent.httpsOrigin());
+  fact(term: string): Locator {
+    const name = this.page.locator("dt").getByText(term, { exact: true });
+    return this.page.locator(".facts > div").filter({ has: name }).locator("dd");
+  }
+
+  field(name: string): Locator {
+    return this.page.locator(`main [name=${name}]`);
+  }
+
+  async openTab(name: string): Promise<void> {
+    await this.page.locator(".tabs").getByRole("link", { name }).click();
+  }
+
+  /** Plans the form's draft, and deploys it. */
+  async deploy(): Promise<void> {
+    await this.button("plan").click();
+    await expect(this.page.getByTestId("diff")).toBeVisible();
+    await this.button("apply").click();
+    await expect(this.field("file")).toBeHidden();
+  }
+
+  /** Replaces a text in the editor's file. */
+  async editFile(from: string, to: string): Promise<void> {
+    const text = await this.field("file").inputValue();
+    expect(text).toContain(from);
+    await this.field("file").fill(text.replace(from, to));
+  }
+
+  async submitTokenAt(origin: string, token: string): Promise<void> {
+    await this.page.goto(origin);
     await this.page.locator("[name=token]").fill(token);
     await this.page.keyboard.press("Enter");
   }
@@ -135,6 +151,41 @@ export class Dashboard {
 
   async #screenshot(name: string): Promise<void> {
     const directory = process.env.SCREENSHOTS;
-    if (directory) await this.page.screenshot({ path: join(directory, `${name}.png`) });
+    if (directory)
+      await this.page.screenshot({ path: join(directory, `${name}.png`), fullPage: true });
+  }
+}
+
+/** A page on an agent of this machine. */
+export class Dashboard extends Browser {
+  constructor(
+    page: Page,
+    readonly agent: Agent,
+  ) {
+    super(page);
+  }
+
+  /** The agents rightly warn if this machine's disk is nearly full. Nothing else may be listed. */
+  async expectHealthy(): Promise<void> {
+    await expect(async () => {
+      const { items } = await this.agent.api<{ items: Problem[] }>("/problems");
+      expect(items.filter(({ code }) => code !== "disk_filling")).toEqual([]);
+      expect(await this.page.locator("[data-problem]").count()).toBe(items.length);
+      expect(await this.health.getAttribute("data-state")).toBe(
+        items.length > 0 ? "warning" : "healthy",
+      );
+    }).toPass({ intervals: [200], timeout: 60_000 });
+  }
+
+  /** Logs in as an admin through `starling ui`. */
+  async open(path = "/"): Promise<void> {
+    await this.page.goto(await this.agent.loginLink());
+    await expect(this.identity).toBeVisible();
+    await this.go(path);
+  }
+
+  /** Submits a token on the agent's HTTPS listener. */
+  async submitToken(token: string): Promise<void> {
+    await this.submitTokenAt(await this.agent.httpsOrigin(), token);
   }
 }

@@ -1,17 +1,24 @@
 // Edit, scale, restart, roll back, stop and start.
 
 import { post } from "../../api/client";
+import { projectHref, projectOf, serviceOf } from "../../api/projects";
 import type { Accepted, JobDetail } from "../../api/types";
 import { Action } from "../../components/action";
+import { Warning } from "../../components/feedback";
 import { notify, warningsOf } from "../../components/toast";
 import * as format from "../../format";
 import { href, url } from "../../router";
+import { RestartServiceAction } from "../project/actions";
 import { EditAction, isEditable } from "./edit";
+import { PreviousVersionAction } from "./history";
+import { writtenDataOf } from "./spec";
 import { isActive } from "./summary";
 
 export function JobActions({ job }: { job: JobDetail }) {
   const name = format.qualifiedName(job);
   const isService = job.kind === "service";
+  const [project, service] = [projectOf(job), serviceOf(job)];
+  const shared = writtenDataOf(job.spec);
 
   async function request(verb: string, progress: string, body?: object): Promise<undefined> {
     const reply = await post<Accepted>(url(["jobs", job.id, verb]), body);
@@ -35,6 +42,14 @@ export function JobActions({ job }: { job: JobDetail }) {
   return (
     <>
       {isEditable(job) && <EditAction job={job} />}
+      {!isService && project && service && (
+        <>
+          <a class="button" href={projectHref(project, "edit")}>
+            Edit
+          </a>
+          <RestartServiceAction project={project} service={service} />
+        </>
+      )}
       {isService && !job.spec?.global && (
         <Action
           name="scale"
@@ -52,6 +67,12 @@ export function JobActions({ job }: { job: JobDetail }) {
               required
             />
           </label>
+          {shared.length > 0 && (
+            <Warning>
+              <strong>All replicas would write to {shared.join(", ")}.</strong>
+              <p>Two copies of a database on the same files corrupt them.</p>
+            </Warning>
+          )}
         </Action>
       )}
       {isService && (
@@ -74,16 +95,7 @@ export function JobActions({ job }: { job: JobDetail }) {
           <p>The remaining replicas are updated.</p>
         </Action>
       )}
-      {isService && job.before && (
-        <Action
-          name="rollback"
-          label="Roll back"
-          title={`Roll back ${name}?`}
-          run={() => request("rollback", "Rolling back")}
-        >
-          <p>A rollout replaces the replicas with the previous version.</p>
-        </Action>
-      )}
+      {isService && job.before && <PreviousVersionAction job={job} />}
       <Action
         name="stop"
         label="Stop"

@@ -1,14 +1,13 @@
 // Edits a service or a schedule: its image and environment, or its whole specification.
 
-import { useState } from "preact/hooks";
 import { InputError, post } from "../../api/client";
+import { PROJECT_LABEL } from "../../api/projects";
 import type { Accepted, ImageSpec, JobDetail, JobSpec } from "../../api/types";
 import { Action } from "../../components/action";
 import { notify, warningsOf } from "../../components/toast";
 import * as format from "../../format";
 import { url } from "../../router";
 import { formatVariables, parseVariables } from "../../variables";
-import { PROJECT_LABEL } from "../project";
 import { tasksOf } from "./spec";
 import { isActive } from "./summary";
 
@@ -16,28 +15,24 @@ export function isEditable(job: JobDetail): boolean {
   return isActive(job) && !!job.spec && (job.kind === "service" || !!job.schedule);
 }
 
-async function update(job: JobDetail, form: FormData, spec: unknown): Promise<undefined> {
-  const over = JSON.parse(String(form.get("generation")));
+/** It names the version that the dialog opened with, so the agent refuses to overwrite a newer one. */
+async function update(job: JobDetail, spec: unknown): Promise<undefined> {
+  const over = job.generation;
   const reply = await post<Accepted>(url(["jobs", job.id, "update"]), { spec, over });
   notify(`Saved ${format.qualifiedName(job)}`, warningsOf(reply));
 }
 
-/** Names the version that the dialog opened with, so the agent refuses to overwrite a newer one. */
-function EditBase({ job }: { job: JobDetail }) {
+function Consequences({ job }: { job: JobDetail }) {
   const project = job.labels?.[PROJECT_LABEL];
   return (
-    <>
-      <input type="hidden" name="generation" value={JSON.stringify(job.generation)} />
-      <p>
-        {job.schedule ? "Later runs use the new version." : "A rollout replaces the replicas."}
-        {project && ` The next deployment of project ${project} overwrites this change.`}
-      </p>
-    </>
+    <p>
+      {job.schedule ? "Later runs use the new version." : "A rollout replaces the replicas."}
+      {project && ` The next deployment of project ${project} overwrites this change.`}
+    </p>
   );
 }
 
-function SettingsFields({ current }: { current: JobDetail }) {
-  const [job] = useState(current);
+function SettingsFields({ job }: { job: JobDetail }) {
   const [task] = tasksOf(job.spec);
   const image = task?.run.container?.root.image;
   return (
@@ -57,7 +52,7 @@ function SettingsFields({ current }: { current: JobDetail }) {
           defaultValue={formatVariables(task?.env ?? {})}
         />
       </label>
-      <EditBase job={job} />
+      <Consequences job={job} />
     </>
   );
 }
@@ -86,16 +81,15 @@ export function EditAction({ job }: { job: JobDetail }) {
       label="Edit"
       confirmLabel="Save"
       title={`Edit ${format.qualifiedName(job)}`}
-      run={(form) => update(job, form, withSettings(job.spec, form))}
+      run={(form) => update(job, withSettings(job.spec, form))}
     >
-      <SettingsFields current={job} />
+      <SettingsFields job={job} />
       <p class="muted">The Specification tab edits all other settings.</p>
     </Action>
   );
 }
 
-function SpecificationField({ current }: { current: JobDetail }) {
-  const [job] = useState(current);
+function SpecificationField({ job }: { job: JobDetail }) {
   return (
     <>
       <label>
@@ -108,7 +102,7 @@ function SpecificationField({ current }: { current: JobDetail }) {
           defaultValue={JSON.stringify(job.spec, null, 2)}
         />
       </label>
-      <EditBase job={job} />
+      <Consequences job={job} />
     </>
   );
 }
@@ -137,9 +131,9 @@ export function EditSpecificationAction({ job }: { job: JobDetail }) {
       label="Edit specification"
       confirmLabel="Save"
       title={`Edit ${format.qualifiedName(job)}`}
-      run={(form) => update(job, form, parseSpecification(String(form.get("spec")), job.spec))}
+      run={(form) => update(job, parseSpecification(String(form.get("spec")), job.spec))}
     >
-      <SpecificationField current={job} />
+      <SpecificationField job={job} />
     </Action>
   );
 }

@@ -6,14 +6,26 @@ import { useHasRole } from "../../api/session";
 import type { Accepted, JobDetail, JobVersion, Page } from "../../api/types";
 import { Action } from "../../components/action";
 import { Badge } from "../../components/badge";
-import { Loaded } from "../../components/feedback";
+import { Loaded, Warning } from "../../components/feedback";
 import { Table } from "../../components/table";
 import { notify, warningsOf } from "../../components/toast";
 import * as format from "../../format";
 import { url } from "../../router";
 import { isEditable } from "./edit";
 
-function UndoAction({ job, target }: { job: JobDetail; target: JobVersion }) {
+interface UndoProps {
+  job: JobDetail;
+  target: JobVersion;
+  name?: string;
+  /** Whether the job has returned from the target to what it runs now. */
+  wasUndone?: boolean;
+}
+
+function useHistory(job: JobDetail) {
+  return usePoll<Page<JobVersion>>(url(["jobs", job.id, "history"]));
+}
+
+function UndoAction({ job, target, name, wasUndone }: UndoProps) {
   const goal = `${format.qualifiedName(job)} to version ${target.version}`;
   async function run(): Promise<undefined> {
     const reply = await post<Accepted>(
@@ -23,11 +35,16 @@ function UndoAction({ job, target }: { job: JobDetail; target: JobVersion }) {
   }
   return (
     <Action
-      name={`undo-${target.version}`}
+      name={name ?? `undo-${target.version}`}
       label="Roll back"
       title={`Roll back ${goal}?`}
       run={run}
     >
+      {wasUndone && (
+        <Warning>
+          The job has just returned from that version. The History tab has the earlier ones.
+        </Warning>
+      )}
       <p>
         The job gets the settings of that version, which runs <code>{target.runs}</code>. Data in
         volumes is not rolled back. A version before the previous one gets the current values of its
@@ -37,8 +54,15 @@ function UndoAction({ job, target }: { job: JobDetail; target: JobVersion }) {
   );
 }
 
+export function PreviousVersionAction({ job }: { job: JobDetail }) {
+  const [current, previous, earlier] = useHistory(job).data?.items.toReversed() ?? [];
+  if (!current || !previous) return null;
+  const wasUndone = earlier?.runs === current.runs && previous.runs !== current.runs;
+  return <UndoAction name="rollback" job={job} target={previous} wasUndone={wasUndone} />;
+}
+
 export function HistoryTab({ job }: { job: JobDetail }) {
-  const history = usePoll<Page<JobVersion>>(url(["jobs", job.id, "history"]));
+  const history = useHistory(job);
   const canUndo = useHasRole("deployer") && isEditable(job);
   const action = (version: JobVersion) =>
     !version.current && <UndoAction job={job} target={version} />;

@@ -43,3 +43,12 @@ export function anonymousVolumesOf(spec: JobSpec): string[] {
   const hasImageVolumes = tasksOf(spec).some((task) => task.has_image_volumes);
   return hasImageVolumes ? [...targets, "those that its image declares"] : targets;
 }
+
+/** The named volumes and host paths that its replicas write, and so share. */
+export function writtenDataOf(spec?: JobSpec): string[] {
+  const mounts = tasksOf(spec).flatMap((task) => task.run.container?.mounts ?? []);
+  const written = mounts.flatMap(({ volume, bind }) =>
+    (volume ?? bind)?.read_only ? [] : volume?.name || bind?.source || [],
+  );
+  return [...new Set(written)];
+}

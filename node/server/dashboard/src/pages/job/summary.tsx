@@ -1,21 +1,27 @@
 // A job's state, replica counts and rollout progress.
 
+import { projectOf, serviceOf } from "../../api/projects";
 import type { Job, JobDetail } from "../../api/types";
 import { Badge } from "../../components/badge";
 import { Facts, Labels } from "../../components/layout";
 import { Meter } from "../../components/meter";
+import { ProjectLink } from "../../components/project-facts";
 import * as format from "../../format";
-import { ProjectLink, projectOf } from "../project";
 import { imagesOf, portsOf } from "./spec";
 
 export function isActive(job: Job): boolean {
   return job.state === "pending" || job.state === "running" || job.state === "scheduled";
 }
 
+/** A Compose service without `restart` is one only once it has ended. */
+function isBatch(job: Job): boolean {
+  return job.kind === "batch" && !(serviceOf(job) && isActive(job));
+}
+
 export function progressText(job: Job): string {
   if (job.schedule) return `cron ${job.schedule.cron}`;
   const [running, wanted] = [format.number(job.running), format.number(job.wanted)];
-  if (job.kind !== "batch") {
+  if (!isBatch(job)) {
     const ready = job.ready ?? job.running;
     const text = `${format.number(ready)} of ${wanted} ready`;
     return ready === job.running ? text : `${text}, ${running} running`;
@@ -65,7 +71,6 @@ export function codeLines(texts: string[]) {
 export function JobSummary({ job }: { job: JobDetail }) {
   const project = projectOf(job);
   const { updating } = job;
-  const isBatch = job.kind === "batch";
   return (
     <div class="card">
       <Facts
@@ -73,7 +78,7 @@ export function JobSummary({ job }: { job: JobDetail }) {
           Image: codeLines(imagesOf(job.spec)),
           Ports: codeLines(portsOf(job.spec)),
           Project: project && <ProjectLink project={project} />,
-          Kind: job.kind,
+          Kind: serviceOf(job) && job.kind === "batch" ? "service without restart" : job.kind,
           Namespace: job.namespace,
           Owner: job.owner,
           Priority: job.priority,
@@ -86,8 +91,8 @@ export function JobSummary({ job }: { job: JobDetail }) {
       <Labels labels={job.labels} />
       {!job.schedule && (
         <Meter
-          label={isBatch ? "Tasks" : "Replicas"}
-          value={isBatch ? job.succeeded + job.failed : (job.ready ?? job.running)}
+          label={isBatch(job) ? "Tasks" : "Replicas"}
+          value={isBatch(job) ? job.succeeded + job.failed : (job.ready ?? job.running)}
           max={job.wanted}
           text={progressText(job)}
           tone={job.failed > 0 ? "bad" : undefined}

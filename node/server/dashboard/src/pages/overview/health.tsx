@@ -1,44 +1,62 @@
 // The cluster's health and problems, and what this node cannot see.
 
-import { type Resource, usePoll } from "../../api/poll";
+import type { Resource } from "../../api/poll";
+import type { Project } from "../../api/project-types";
 import { useNamespace } from "../../api/session";
-import type { Page, Problem, Status } from "../../api/types";
+import type { Page, Status } from "../../api/types";
 import { Loaded, Warning } from "../../components/feedback";
+import { isStale } from "../../components/freshness";
 import { groupProblems, ProblemList, SEVERITY_TONES } from "../../components/problems";
 import * as format from "../../format";
+import { useStore } from "../../store";
 
 const NAMED_NODES_MAX = 10;
 
-const TONES = { ...SEVERITY_TONES, healthy: "good", unknown: "neutral" } as const;
+const TONES = { ...SEVERITY_TONES, healthy: "good", changing: "neutral", unknown: "neutral" };
 
-function stateOf({ data, error }: Resource<Page<Problem>>): keyof typeof TONES {
-  if (!data || error) return "unknown";
-  // The agent lists critical problems first.
-  return data.items[0]?.severity ?? "healthy";
+/** A problem is listed only after a delay. Nodes and projects tell at once. */
+function stateOf({ problems, view }: Status, projects: Project[]): keyof typeof TONES {
+  const has = (health: string) => projects.some(({ status }) => status.health === health);
+  if (problems[0]?.severity === "critical" || has("down")) return "critical";
+  if (problems.length > 0 || view.silent.length > 0 || has("degraded")) return "warning";
+  return has("deploying") || has("starting") ? "changing" : "healthy";
 }
 
-export function Health({ status }: { status?: Status }) {
-  const problems = usePoll<Page<Problem>>("/problems");
+function findingsOf({ problems }: Status, projects: Project[]): string[] {
+  const total = groupProblems(problems).length;
+  const ofProjects = ["down", "degraded", "deploying", "starting"].flatMap((health) => {
+    const count = projects.filter(({ status }) => status.health === health).length;
+    return count > 0 ? `${format.count(count, "project")} ${health}` : [];
+  });
+  return total > 0 ? [format.count(total, "problem"), ...ofProjects] : ofProjects;
+}
+
+interface HealthProps {
+  status: Resource<Status>;
+  projects: Resource<Page<Project>>;
+}
+
+export function Health({ status, projects }: HealthProps) {
   const namespace = useNamespace();
-  const state = stateOf(problems);
-  const total = groupProblems(problems.data?.items ?? []).length;
-  const found = total ? format.count(total, "problem") : "no problems";
+  const isKnown = !useStore(isStale) && !status.error && !projects.error;
+  const [{ data }, all] = [status, projects.data?.items];
+  const state = isKnown && data && all ? stateOf(data, all) : "unknown";
   const facts = [
-    state !== "unknown" && (namespace ? `${found} in ${namespace}` : found),
-    status &&
-      `${format.number(status.view.heard)} of ${format.count(status.view.known, "node")} reachable`,
-    status && format.count(status.jobs_live, "active job"),
-    status && `${format.count(status.tasks_running, "task")} running`,
+    ...(state === "healthy" ? ["no problems"] : []),
+    ...(state !== "unknown" && data && all ? findingsOf(data, all) : []),
+    data &&
+      `${format.number(data.view.heard)} of ${format.count(data.view.known, "node")} reachable`,
+    data && format.count(data.jobs_live, "active job"),
+    data &&
+      `${format.count(data.tasks_running, "task")} running${namespace ? ` in ${namespace}` : ""}`,
   ];
   return (
     <>
-      {(problems.data || problems.error) && (
-        <p class={`health notice ${TONES[state]}`} data-testid="health" data-state={state}>
-          <strong>{state}</strong>
-          <span>{facts.filter(Boolean).join(" · ")}</span>
-        </p>
-      )}
-      <Loaded resource={problems}>{({ items }) => <ProblemList problems={items} />}</Loaded>
+      <p class={`health notice ${TONES[state]}`} data-testid="health" data-state={state}>
+        <strong>{state}</strong>
+        <span>{facts.filter(Boolean).join(" · ")}</span>
+      </p>
+      <Loaded resource={status}>{({ problems }) => <ProblemList problems={problems} />}</Loaded>
     </>
   );
 }

@@ -1,18 +1,21 @@
-// The first page: health, nodes and links.
+// The first page: health, projects, nodes and links.
 
-import { type Resource, usePoll } from "../../api/poll";
-import { useHasRole } from "../../api/session";
+import { useContext } from "preact/hooks";
+import { usePoll } from "../../api/poll";
+import type { Project } from "../../api/project-types";
+import { StatusContext, useHasRole } from "../../api/session";
 import type { ClusterNode, Page, Status, Task } from "../../api/types";
 import { useHostUsage } from "../../components/host-usage";
 import { PageHeader } from "../../components/layout";
 import { Paged } from "../../components/paged";
 import * as format from "../../format";
-import { url } from "../../router";
+import { href, url } from "../../router";
 import { FloatingAddresses } from "./addresses";
 import { Health } from "./health";
 import { InviteAction } from "./invite";
 import { Links } from "./links";
 import { NodeCard } from "./node-card";
+import { Projects } from "./projects";
 import { UpgradeProgress } from "./upgrade";
 
 /** With more tasks than this, the cards show only counts and the tasks are not fetched. */
@@ -32,7 +35,10 @@ function HostWarnings({ status: { name, warnings } }: { status: Status }) {
   );
 }
 
-export function OverviewPage({ status }: { status: Resource<Status> }) {
+export function OverviewPage() {
+  const status = useContext(StatusContext);
+  const projects = usePoll<Page<Project>>("/projects?status=true");
+  const canDeploy = useHasRole("deployer");
   const isAdmin = useHasRole("admin");
   const usageOf = useHostUsage();
   const showsTasks = status.data && status.data.tasks_running <= TASKS_MAX;
@@ -41,9 +47,17 @@ export function OverviewPage({ status }: { status: Resource<Status> }) {
     tasks.data?.items.filter((it) => it.node === node.id) ?? [];
   return (
     <>
-      <PageHeader title="Overview">{isAdmin && <InviteAction />}</PageHeader>
-      <Health status={status.data} />
+      <PageHeader title="Overview">
+        {isAdmin && <InviteAction />}
+        {canDeploy && (
+          <a class="button primary" href={href(["deploy"])}>
+            Deploy
+          </a>
+        )}
+      </PageHeader>
+      <Health status={status} projects={projects} />
       <UpgradeProgress />
+      <Projects projects={projects} />
       <FloatingAddresses />
       <Paged<ClusterNode> path={["nodes"]}>
         {(nodes) => (

@@ -2,9 +2,9 @@
 
 import type { ClusterNode } from "../../api/types";
 import { Badge, toneOf } from "../../components/badge";
+import { isUnreachable } from "../../components/node-links";
 import { Table } from "../../components/table";
 import * as format from "../../format";
-import { isUnreachable } from "./node-card";
 
 /** In a large cluster, a node connects only to its neighbours. The other links are idle. */
 function linkState(node: ClusterNode): string {

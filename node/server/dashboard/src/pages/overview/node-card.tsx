@@ -3,15 +3,12 @@
 import type { ClusterNode, HostUsage, Task } from "../../api/types";
 import { Badge, toneOf } from "../../components/badge";
 import { NodeResources } from "../../components/host-usage";
+import { isUnreachable } from "../../components/node-links";
 import { taskHref, taskKey, taskState } from "../../components/task-table";
 import * as format from "../../format";
 import { href } from "../../router";
 
 const TILES_MAX = 18;
-
-export function isUnreachable({ state }: ClusterNode): boolean {
-  return state === "silent" || state === "dead";
-}
 
 export function NodeBadges({ node }: { node: ClusterNode }) {
   return (

@@ -1,16 +1,17 @@
 // What a deployment would do, or did, with one job.
 
-import type { JobReport } from "../api/types";
-import { Badge, type Tone } from "../components/badge";
-import { ErrorBox, Warning } from "../components/feedback";
-import { Table } from "../components/table";
-import { warningsOf } from "../components/toast";
-import * as format from "../format";
-import { href } from "../router";
+import type { Job, JobReport } from "../../api/types";
+import { Badge, type Tone } from "../../components/badge";
+import { ErrorBox, Warning } from "../../components/feedback";
+import { Table } from "../../components/table";
+import { warningsOf } from "../../components/toast";
+import * as format from "../../format";
+import { href } from "../../router";
+import { JobBadges } from "../job/summary";
 
 const OUTCOMES: Record<JobReport["done"] & string, { diff: string; apply: string; tone: Tone }> = {
-  started: { diff: "will start", apply: "started", tone: "good" },
-  updated: { diff: "will update", apply: "updated", tone: "warn" },
+  started: { diff: "will start", apply: "submitted", tone: "neutral" },
+  updated: { diff: "will update", apply: "updated", tone: "neutral" },
   unchanged: { diff: "unchanged", apply: "unchanged", tone: "neutral" },
   failed: { diff: "failed", apply: "failed", tone: "bad" },
 };
@@ -34,7 +35,14 @@ function Forecast({ forecast }: { forecast: NonNullable<JobReport["forecast"]> }
   );
 }
 
-export function ReportCard({ report, step }: { report: JobReport; step: "diff" | "apply" }) {
+interface ReportProps {
+  report: JobReport;
+  step: "diff" | "apply";
+  /** The job as it is now. */
+  job?: Job;
+}
+
+export function ReportCard({ report, step, job }: ReportProps) {
   const outcome = report.done && OUTCOMES[report.done];
   const setting = (value: unknown) =>
     value === null ? (
@@ -47,6 +55,7 @@ export function ReportCard({ report, step }: { report: JobReport; step: "diff" |
       <header>
         <h3>{report.job ? <a href={href(["jobs", report.job])}>{report.name}</a> : report.name}</h3>
         <Badge state={outcome?.[step] ?? "refused"} tone={outcome?.tone ?? "bad"} />
+        {job && <JobBadges job={job} />}
       </header>
       {report.error && <ErrorBox failure={report.error} />}
       {report.blocked_by && <p>It depends on {report.blocked_by}, which was refused.</p>}

@@ -1,7 +1,7 @@
 // Assembles chunks of task output into a bounded list of text lines.
 
-import type { Collector } from "../../api/stream";
-import type { LogItem } from "../../api/types";
+import type { Collector } from "../api/stream";
+import type { LogItem } from "../api/types";
 
 export const LINES_MAX = 2000;
 const LINE_LENGTH_MAX = 4000;
