@@ -169,11 +169,17 @@ impl Part {
     }
 
     pub(crate) async fn inspect(&self) -> Result<VolumeView, ServiceError> {
-        let mut all = vec![self.manager.volume(&self.project.volume()).await?];
+        let whole = self.manager.volume(&self.project.volume()).await?;
+        let bytes = self.manager.size_of_path(&whole, &self.path).await;
+        let mut all = vec![whole];
         all.extend(self.manager.find_volume(&self.name).await?);
         self.manager.add_parts(&mut all).await?;
         let own = all.into_iter().find(|view| view.name == self.name.1);
-        own.ok_or_else(|| no_such_volume(format!("there is no volume {}", self.reference())))
+        let mut own =
+            own.ok_or_else(|| no_such_volume(format!("there is no volume {}", self.reference())))?;
+        let current = own.copies.iter_mut().filter(|copy| copy.state != CopyRole::Diverged);
+        current.for_each(|copy| copy.bytes = bytes);
+        Ok(own)
     }
 
     pub(crate) async fn export(

@@ -20,6 +20,7 @@ use runtime::volume::subtree::{self, Size, Staging};
 use serde::{Deserialize, Serialize};
 use starling_api::file::storage;
 use starling_api::types::Complaint;
+use starling_api::volumes::VolumeView;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
@@ -122,6 +123,14 @@ impl VolumeManager {
                 }
             }
         }
+    }
+
+    /// `None` unless one reachable copy is mounted. It waits for no failover and needs no majority.
+    pub(super) async fn size_of_path(&self, volume: &VolumeView, path: &str) -> Option<u64> {
+        let copy = self.one_copy(volume, None, "").await.ok().filter(|copy| copy.reachable)?;
+        let name = (volume.namespace.clone(), volume.name.clone());
+        let tree = Tree { manager: self.clone(), name, node: copy.node_id, copy: copy.key() };
+        Some(tree.measure(path).await.ok()?.unwrap_or_default().bytes)
     }
 
     pub(crate) fn export_path(&self, root: OwnedFd, path: String) -> ByteStream {

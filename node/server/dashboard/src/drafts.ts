@@ -1,13 +1,15 @@
 // Keeps unsent forms in the browser, through reloads, closed tabs and expired logins.
 //
-// A draft may have passwords, so it belongs to one login name, and logging out deletes it.
+// A draft may have passwords, so it belongs to one name, role and namespace, and logging out deletes it.
 
 import { useContext, useEffect, useState } from "preact/hooks";
 import { IdentityContext } from "./api/session";
 import type { Identity } from "./api/types";
 
 function prefixOf(identity?: Identity): string {
-  return `starling.draft.${JSON.stringify([identity?.name, identity?.namespace])}.`;
+  // A renewed token has the same name, but another id.
+  const name = identity?.name.replace(/^token:[^:]+/, "token");
+  return `starling.draft.${JSON.stringify([name, identity?.role, identity?.namespace])}.`;
 }
 
 function keysOf(identity?: Identity): string[] {

@@ -13,7 +13,7 @@ const project = (name: string, script?: string) =>
     shellService("app", script, "restart: always", `environment: {MODE: '\${MODE}'}`),
   );
 
-test.beforeEach(({ cluster }) => provideImage(cluster));
+provideImage();
 
 test("a slow link does not slow the polls, and old data is marked", async ({
   dashboard,

@@ -11,7 +11,7 @@ import { expect, test, useDist } from "./support/fixtures";
 
 const ALWAYS = "restart: always";
 
-test.beforeEach(({ cluster }) => provideImage(cluster));
+provideImage();
 
 test("a project is deployed, edited, restarted, rolled back and removed", async ({
   dashboard,
@@ -116,13 +116,13 @@ test("a release that exits at once has failed, and is never shown as healthy", a
   await dashboard.open("/deploy");
   await dashboard.field("file").fill(composeFile("crash", shellService("app", "exit 7", ALWAYS)));
   await dashboard.deploy();
-  await expect(page.getByTestId("progress")).toContainText(/has failed.*\b7\b/s);
+  await expect(page.getByTestId("progress")).toContainText(/has failed.* 7/s);
   await expect(dashboard.projectHealth).toHaveAttribute("data-health", "down");
   await expect(page.locator("main .good")).toHaveCount(0);
   await dashboard.audit("project-failed");
   await dashboard.go("/");
   await expect(dashboard.health).toHaveAttribute("data-state", "critical");
-  await expect(dashboard.rows("Projects")).toHaveText([/^crashdown.*\b7\b/]);
+  await expect(dashboard.rows("Projects")).toHaveText([/^crash.*down.* 7/]);
 });
 
 test("a deployment says what it waits for, also after a reload, and delays no plan", async ({

@@ -3,6 +3,8 @@ import { composeFile, provideImage, shellService } from "./support/compose";
 import { expect, test } from "./support/fixtures";
 import { bearer, opensTerminal } from "./support/requests";
 
+provideImage();
+
 test("a viewer sees no controls, and the agent refuses its changes", async ({
   dashboard,
   page,
@@ -10,7 +12,6 @@ test("a viewer sees no controls, and the agent refuses its changes", async ({
   cluster,
 }) => {
   await cluster.run("web", service(1, "echo hello"));
-  await provideImage(cluster);
   await cluster.n1.api("/apply", { file: composeFile("seen", shellService("app")) });
   const token = await cluster.n1.createToken("viewer");
   await dashboard.submitToken(token);
@@ -65,7 +66,6 @@ test("a namespaced deployer sees and changes only its namespace", async ({
 }) => {
   await cluster.run("hidden", service(1));
   await cluster.apply({ api: service(1, "true", { namespace: "team" }) });
-  await provideImage(cluster);
   await cluster.n1.api("/apply", { file: composeFile("hidden", shellService("app")) });
   // The toast of an admin's action must not outlast that login.
   await dashboard.submitToken(await cluster.n1.createToken("admin"));

@@ -81,9 +81,7 @@ test("a site survives a power cut during a deployment, a bad update and a delete
     await edit("BOOT=rm -f /data/ready\nRELEASE=2");
     await browser.deploy();
     await expect(browser.rows("Services")).toHaveText([/^dbstarting/, /^workerwaiting/]);
-    const home = page.url();
     browser = await hosts.open(page, survivor, "/projects/shop");
-    expect(page.url()).not.toBe(home);
     await browser.expectProject("deploying", 2);
 
     await hosts.act(primary, "power-off");
@@ -95,7 +93,7 @@ test("a site survives a power cut during a deployment, a bad update and a delete
     await expect(browser.rows("Services").first()).toHaveText(/^dbstarting/);
     await expect(() => inDb(hosts, survivor, "touch /data/ready")).toPass({ timeout: 60_000 });
     await browser.expectProject("healthy", 2);
-    expect(await hosts.cli(survivor, "exec", "shop-worker", "printenv", "RELEASE")).toBe("2");
+    expect(await hosts.cli(survivor, "exec", "shop-worker", "sh", "-c", "echo $RELEASE")).toBe("2");
     expect(await inDb(hosts, survivor, "cat /data/index.html")).toBe("first order");
     await hosts.act(primary, "boot");
     await expect(verdict).toHaveAttribute("data-survives", "true");

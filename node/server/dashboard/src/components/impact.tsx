@@ -17,7 +17,7 @@ function JobLine({ job }: { job: JobImpact }) {
       <a href={href(["jobs", name])}>{name}</a> {job.outcome}
       {job.to && ` to ${job.to}`}
       {job.reason && <>: {withCode(job.reason)}</>}
-      {job.fix && <span class="muted"> Fix: {withCode(job.fix)}</span>}
+      {job.fix && <div class="muted">Fix: {withCode(job.fix)}</div>}
     </li>
   );
 }

@@ -17,6 +17,11 @@ function projectTone(verdict: Verdict, { copies, status }: Project): Tone {
   return tone === "good" && status.health !== "healthy" ? "neutral" : tone;
 }
 
+/** A project that is down has nothing left to survive. */
+function verdictOf({ verdict, status }: Project): Verdict | null {
+  return verdict?.survives && status.health === "down" ? null : verdict;
+}
+
 function Line({ subject, verdict, tone }: { subject: string; verdict: Verdict; tone: Tone }) {
   return (
     <p class={`notice ${tone}`} data-testid="verdict" data-survives={verdict.survives}>
@@ -31,12 +36,12 @@ export function PlanVerdict({ verdict, copies }: { verdict?: Verdict; copies?: n
 }
 
 export function ProjectVerdict({ project }: { project: Project }) {
-  const { name, verdict } = project;
+  const [{ name }, verdict] = [project, verdictOf(project)];
   return verdict && <Line subject={name} verdict={verdict} tone={projectTone(verdict, project)} />;
 }
 
 export function VerdictBadge({ project }: { project: Project }) {
-  const { verdict } = project;
+  const verdict = verdictOf(project);
   if (!verdict) return null;
   const negative = verdict.pending ? "not yet protected" : "does not survive";
   return (

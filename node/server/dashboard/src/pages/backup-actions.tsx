@@ -101,7 +101,10 @@ function RestoreFields({ volume }: { volume?: string }) {
           name="replace"
           onChange={(event) => setReplaces(event.currentTarget.checked)}
         />
-        Overwrite the volume's present data instead (--replace). Stop its services first.
+        <span>
+          Overwrite the volume's present data instead (<code>--replace</code>). Stop its services
+          first.
+        </span>
       </label>
       <label>
         Backup ID (default: the volume's last good backup)

@@ -1,6 +1,6 @@
 // Compose files for agents that share this machine's network.
 
-import type { Cluster } from "./cluster";
+import { test } from "./fixtures";
 
 export const IMAGE = "shell:1";
 
@@ -20,7 +20,8 @@ export function composeFile(name: string, ...services: string[]): string {
   return `name: ${name}\nservices:\n${services.join("")}`;
 }
 
-/** Imports the image, unless an earlier test has. */
-export async function provideImage(cluster: Cluster): Promise<void> {
-  await cluster.n1.cli(["image", "inspect", IMAGE]).catch(() => cluster.importShell(IMAGE));
+/** Gives the tests of the calling file the image. */
+export function provideImage(): void {
+  test.beforeAll(({ cluster }) => cluster.importShell(IMAGE));
+  test.afterAll(({ cluster }) => cluster.n1.cli(["image", "rm", "--all-nodes", "--force", IMAGE]));
 }

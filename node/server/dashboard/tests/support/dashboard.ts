@@ -35,7 +35,7 @@ export class Browser {
   }
 
   async expectProject(health: ProjectHealth, revision?: number): Promise<void> {
-    if (revision) await expect(this.fact("Revision")).toHaveText(new RegExp(`^${revision},`));
+    if (revision) await expect(this.fact("Revision")).toHaveText(new RegExp(`^${revision} `));
     await expect(this.projectHealth).toHaveAttribute("data-health", health);
   }
 
@@ -151,8 +151,9 @@ export class Browser {
 
   async #screenshot(name: string): Promise<void> {
     const directory = process.env.SCREENSHOTS;
-    if (directory)
-      await this.page.screenshot({ path: join(directory, `${name}.png`), fullPage: true });
+    if (!directory) return;
+    await this.page.evaluate(() => scrollTo(0, 0));
+    await this.page.screenshot({ path: join(directory, `${name}.png`), fullPage: true });
   }
 }
 

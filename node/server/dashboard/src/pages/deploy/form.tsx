@@ -68,7 +68,8 @@ export function DeployForm({ name, initial }: { name: string; initial: Draft }) 
       setLatest({ of, step, report });
       if (planned) {
         setDraft();
-        notify(`Deploying ${format.qualifiedName(planned)}`, report.warnings);
+        const unread = report.warnings?.filter((own) => !outcome?.report?.warnings?.includes(own));
+        notify(`Deploying ${format.qualifiedName(planned)}`, unread);
         location.hash = projectHref(planned);
         refreshAll();
       }

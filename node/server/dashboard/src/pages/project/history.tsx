@@ -19,7 +19,7 @@ function RevisionCard({ project, revision }: { project: Project; revision: Revis
   return (
     <article class="card" aria-label={`Revision ${number}`}>
       <header>
-        <h3>Revision {number}</h3>
+        <h2>Revision {number}</h2>
         {is_current && <Badge state="current" tone="neutral" />}
         {state !== "applied" && <Badge state={state.replace("-", " ")} />}
         {useHasRole("deployer") && (

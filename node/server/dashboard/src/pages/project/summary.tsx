@@ -51,7 +51,7 @@ export function Summary({ project: { status, copies, guard, home_name } }: { pro
       <Facts
         facts={{
           Application: links.length > 0 && <ApplicationLinks links={links} />,
-          Revision: current && `${current.number}, ${format.ago(current.time)}`,
+          Revision: current && `${current.number} (${format.ago(current.time)})`,
           From: current && sourceText(current.source),
           Follows: git?.url,
           Copies: copies ?? 1,
