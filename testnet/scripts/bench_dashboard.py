@@ -248,7 +248,12 @@ def main() -> int:
     parser.add_argument("--projects", type=int, default=50, help="projects in the second cluster")
     parser.add_argument("--only", choices=["tasks", "projects"], help="measure one cluster")
     args = parser.parse_args()
-    if min(args.tasks, args.projects) < 1 or args.rounds < 1 or args.running < 0 or args.seconds <= 0:
+    if (
+        min(args.tasks, args.projects) < 1
+        or args.rounds < 1
+        or args.running < 0
+        or args.seconds <= 0
+    ):
         parser.error("--running must not be negative, and the other numbers must be positive")
 
     apt_install("chromium", "curl", *HOST_PACKAGES)

@@ -23,7 +23,7 @@ from .common import (
     run_main,
     scratch_dir,
 )
-from .common.hosts import HOST_PACKAGES, Host, host_cluster, wait_for_members
+from .common.hosts import HOST_PACKAGES, Host, host_cluster, partitioned, wait_for_members
 from .pair.hosts import Rebootable
 from .updates.repository import Repository, git_server
 
@@ -65,7 +65,9 @@ def describe(hosts: Sequence[Host], git: Repository, store: Store) -> dict[str, 
     }
 
 
-def perform(command: dict[str, Any], hosts: Sequence[Rebootable], git: Repository) -> str:
+def perform(
+    command: dict[str, Any], hosts: Sequence[Rebootable], git: Repository, partitions: ExitStack
+) -> str:
     if "push" in command:
         return git.push(command["push"])
     (host,) = (host for host in hosts if host.name == command["host"])
@@ -76,6 +78,11 @@ def perform(command: dict[str, Any], hosts: Sequence[Rebootable], git: Repositor
             host.power_off()
         case "boot":
             host.boot()
+            wait_for_members(hosts)
+        case "isolate":
+            partitions.enter_context(partitioned(host))
+        case "reconnect":
+            partitions.close()
             wait_for_members(hosts)
         case "allow-reboot":
             host.allow_reboot()
@@ -95,10 +102,11 @@ def serve(binary: Path, archive: Path) -> None:
         git = stack.enter_context(git_server(scratch / "git"))
         store = stack.enter_context(sftp_repository(scratch))
         stack.enter_context(rebooting(hosts))
+        partitions = stack.enter_context(ExitStack())
         print(json.dumps({"output": describe(hosts, git, store)}), flush=True)
         for line in sys.stdin:
             try:
-                reply = {"output": perform(json.loads(line), hosts, git)}
+                reply = {"output": perform(json.loads(line), hosts, git, partitions)}
             except Failure as error:
                 reply = {"error": str(error)}
             print(json.dumps(reply), flush=True)

@@ -220,7 +220,10 @@ pub struct ApplyRequest {
     /// The text of a job file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// The variables of a Compose `file`, as in `.env`.
+    /// The text of the `.env` of a Compose `file`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub env_file: String,
+    /// Literal variables of a Compose `file`. They override those of `env_file`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
     /// The project of a Compose `file`, as `NAME` or `NAMESPACE/NAME`. It overrides `name:`.

@@ -43,7 +43,7 @@ fn states_name(options: &Options) -> bool {
         true => runtime::input::read_file(path, limit),
         false => Err(std::io::ErrorKind::NotFound.into()),
     };
-    Project::states_name(options, &read).unwrap_or(false)
+    Project::stated_name(options, &read).is_ok_and(|name| name.is_some())
 }
 
 /// Docker's errors have no hint.

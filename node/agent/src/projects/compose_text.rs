@@ -1,14 +1,19 @@
 //! Plans and applies a Compose file that arrives as text, as the dashboard sends it.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 
+use gossip_core::object::ObjectName;
+use gossip_core::spec::JobSpec;
 use starling_api::access::Role;
-use starling_api::deploy::{ApplyReport, ApplyRequest, ComposeOptions, JobReport, ProjectReport};
-use starling_api::file::compose::{Options, Project, Site, is_compose, project_name};
+use starling_api::deploy::{
+    ApplyReport, ApplyRequest, ComposeOptions, Done, JobReport, ProjectReport,
+};
+use starling_api::file::compose::{Options, Project, Site, Stack, is_compose, project_name};
 use starling_api::file::project::{Condition, Home, ProjectView, Replace, UpEvent, UpRequest};
 use starling_api::file::resources::Recreate;
 use starling_api::file::revision::{Definition, SourceFile};
-use starling_api::file::storage::check_copies;
+use starling_api::file::storage::{Move, Original, check_copies};
 use starling_core::effect::Ack;
 use tokio::sync::mpsc;
 
@@ -26,6 +31,8 @@ pub(super) struct ComposeText {
     project: ProjectName,
     request: UpRequest,
     report: ProjectReport,
+    /// The jobs that get another value of a secret or config.
+    renewed: BTreeSet<String>,
     warnings: Vec<String>,
     is_detached: bool,
 }
@@ -46,13 +53,12 @@ impl Translation {
         let live = jobs.iter().filter(|job| job.view.state.is_live());
         let options = Options {
             name: Some(self.view.summary.name.clone()),
-            variables: self.file.variables.clone(),
             // A service that runs keeps its profile on.
             services: live.map(|job| job.service.clone()).collect(),
             ..Options::default()
         };
         let directory = directory.as_deref().or_else(|| files.first()?.parent());
-        Project::of_text_in(&self.file.text, options, directory.filter(|own| own.is_absolute()))
+        Project::of_text(&self.file, options, directory.filter(|own| own.is_absolute()))
             .map_err(ServiceError::invalid)
     }
 
@@ -63,30 +69,57 @@ impl Translation {
         let Self { file, options, is_forced, view, home, stored } = self;
         let in_file = project.copies().map_err(ServiceError::invalid)?;
         let copies = options.copies.or(in_file).or(view.summary.copies).unwrap_or(1);
-        let site = Site {
-            deployed: &view.jobs,
-            stored: Some(&stored),
-            volumes: &view.volumes,
-            paths: &view.paths,
-            hostnames: &view.hostnames,
-            keeps_released: !is_forced,
-            copies: check_copies(copies.into()).map_err(ServiceError::invalid)?,
-            layout: &view.layout,
-            facilities: &view.facilities,
-            ..Site::new(&view.summary.namespace, &home, check_flags)
+        let (copies, model) =
+            (check_copies(copies.into()).map_err(ServiceError::invalid)?, project.model());
+        let translate = |copies| {
+            let stack = project.translate(&Site {
+                deployed: &view.jobs,
+                stored: Some(&stored),
+                volumes: &view.volumes,
+                paths: &view.paths,
+                hostnames: &view.hostnames,
+                keeps_released: !is_forced,
+                copies,
+                layout: &view.layout,
+                facilities: &view.facilities,
+                ..Site::new(&view.summary.namespace, &home, check_flags)
+            })?;
+            stack.check_self_contained(&model, &stored, &view.volumes).map(|()| stack)
         };
-        let (stack, model) =
-            (project.translate(&site).map_err(ServiceError::invalid)?, project.model());
-        stack
-            .check_self_contained(&model, &stored, &view.volumes)
-            .map_err(ServiceError::invalid)?;
+        let stack = translate(copies).map_err(|error| {
+            let has_paths = |stack: Stack| stack.jobs.iter().any(|job| !job.local.is_empty());
+            match &home.directory {
+                Some(directory) if translate(stored.copies).is_ok_and(has_paths) => {
+                    let directory = directory.display();
+                    bad("the number of copies cannot be changed without the project's files"
+                        .to_owned())
+                    .hint(format!("run `starling compose up --copies {copies}` in {directory}"))
+                }
+                _ => ServiceError::invalid(error),
+            }
+        })?;
         let unreadable =
             |_: &_, _| Err(std::io::Error::other("the agent cannot read the caller's files"));
         let prerequisites = stack.prerequisites(&unreadable).map_err(ServiceError::invalid)?;
-        let mut warnings = [stack.warnings.clone(), project.warnings].concat();
+        let mut warnings = [&stack.warnings[..], &project.warnings].concat();
         warnings.extend(in_file.filter(|own| *own != copies).map(|own| {
             format!(
                 "the file has `copies: {own}`, but the project gets the {copies} that you chose"
+            )
+        }));
+        let volumes = stored.resources.get("volumes").into_iter().flat_map(|all| all.keys());
+        let is_kept = |key: &&String| {
+            model.resources.get("volumes").is_some_and(|all| all.contains_key(*key))
+        };
+        warnings.extend(volumes.filter(|key| project.disabled.is_empty() && !is_kept(key)).map(|key| {
+            format!("the volume {key} is no longer mounted; its data is kept, and no other volume gets it")
+        }));
+        let other_name = Project::name_in_text(&file).ok().flatten().map(|own| project_name(&own));
+        let other_name = other_name.filter(|own| *own != project.name && view.summary.revision > 0);
+        warnings.extend(other_name.map(|own| {
+            format!(
+                "the file names the project {own}, but it replaces the file of {}",
+                project.name
             )
         }));
         let mut request = UpRequest {
@@ -114,7 +147,11 @@ impl Translation {
                 )
             }));
         }
-        if !view.layout.plan(&request.parts).0.is_empty() && !view.jobs.is_empty() {
+        let has_data = |step: &Move| match &step.original {
+            Original::Volume(name) => !step.is_inward || view.volumes.contains(name),
+            Original::Path(..) => true,
+        };
+        if view.layout.plan(&request.parts).0.iter().any(has_data) && !view.jobs.is_empty() {
             let note = "the project's data is copied; the services that use it stop meanwhile";
             warnings.push(note.to_owned());
         }
@@ -130,15 +167,17 @@ impl ComposeText {
         from: &mut ApplyRequest,
     ) -> Result<Option<Self>, ServiceError> {
         let (name, options) = (from.project.take(), from.compose.take());
-        let variables = std::mem::take(&mut from.variables);
+        let (env_file, variables) = (take(&mut from.env_file), take(&mut from.variables));
         let Some(text) = from.file.take_if(|text| is_compose(text)) else {
-            if name.is_some() || options.is_some() || !variables.is_empty() {
+            if name.is_some() || options.is_some() || !env_file.is_empty() || !variables.is_empty()
+            {
                 let what = "a project, variables, copies and a guard are only for a Compose file";
                 return Err(bad(what.to_owned()).hint("a Compose file has a line `services:`"));
             }
             return Ok(None);
         };
-        let (file, options) = (SourceFile { text, variables }, options.unwrap_or_default());
+        let (file, options) =
+            (SourceFile::new(text, env_file, &variables), options.unwrap_or_default());
         let project = Self::name(projects, principal, name.unwrap_or_default(), &file).await?;
         // The rollout reports an unreachable sequencer.
         let _checked_later = projects.catch_up(&project, false).await;
@@ -151,6 +190,7 @@ impl ComposeText {
         let stored = stored.unwrap_or_else(|| Definition::empty(home.clone()));
         let (parent, is_detached) = (view.summary.revision, options.detach);
         let is_forced = from.recreate == Some(Recreate::Always);
+        let before = Vec::from_iter(stored.values().map(|(name, value)| (name, value.clone())));
         let translation = Translation { file, options, is_forced, view, home, stored };
         let (request, warnings) = projects.parser.run(move || translation.run()).await?;
         super::check_job_count(request.services.len() + from.jobs.len() + from.specs.len())?;
@@ -163,7 +203,14 @@ impl ComposeText {
             owner: record.owner(),
             ..ProjectReport::default()
         };
-        Ok(Some(Self { project, request, report, warnings, is_detached }))
+        let differs = |name: ObjectName| {
+            let old = before.iter().find(|own| own.0 == name).map(|own| &own.1.0);
+            request.prerequisites.values().any(|(own, value)| own == name && Some(&value.0) != old)
+        };
+        let specs = request.services.values().map(|service| &service.spec);
+        let renewed =
+            specs.filter(|spec| spec.objects().any(differs)).map(JobSpec::reference).collect();
+        Ok(Some(Self { project, request, report, renewed, warnings, is_detached }))
     }
 
     /// `given` is `NAME` or `NAMESPACE/NAME`. The file supplies a name that is empty.
@@ -175,11 +222,13 @@ impl ComposeText {
     ) -> Result<ProjectName, ServiceError> {
         let (namespace, given) =
             given.split_once('/').unwrap_or((principal.default_namespace(), &given));
-        let (mut name, SourceFile { text, variables }) = (project_name(given), file.clone());
+        let mut name = project_name(given);
         if name.is_empty() {
-            let given = Some(given.to_owned()).filter(|own| !own.is_empty());
+            let (file, name_given) = (file.clone(), Some(given.to_owned()));
+            let options =
+                Options { name: name_given.filter(|own| !own.is_empty()), ..Options::default() };
             let load =
-                move || Project::of_text(&text, given, variables).map_err(ServiceError::invalid);
+                move || Project::of_text(&file, options, None).map_err(ServiceError::invalid);
             name = projects.parser.run(load).await?.name;
         }
         ProjectName::parse(principal, &format!("{namespace}/{name}"))
@@ -195,6 +244,10 @@ impl ComposeText {
 
     /// Adds its warnings and its project to the report of such a request.
     pub(super) fn describe(self, report: &mut ApplyReport) {
+        for item in report.items.iter_mut().filter(|item| self.renewed.contains(&item.name)) {
+            item.done =
+                item.done.map(|done| if done == Done::Unchanged { Done::Updated } else { done });
+        }
         report.warnings.splice(..0, self.warnings);
         report.project = Some(self.report);
     }

@@ -170,12 +170,12 @@ impl<'a> Loader<'a> {
 }
 
 impl Project {
-    /// Whether it would have a stated name. The rest of its files may be invalid.
-    pub fn states_name(options: &Options, files: Files<'_>) -> Result<bool, Complaint> {
+    /// Its name, unless that comes from its directory. The rest of its files may be invalid.
+    pub fn stated_name(options: &Options, files: Files<'_>) -> Result<Option<String>, Complaint> {
         let mut loader = Loader::new(files);
         let variables =
             loader.environment(&options.env_files, &options.directory, &options.variables)?;
-        Ok(loader.stated_name(options, &variables)?.is_some())
+        loader.stated_name(options, &variables)
     }
 
     pub fn load(options: &Options, files: Files<'_>) -> Result<Self, Complaint> {

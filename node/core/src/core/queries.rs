@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gossip_core::advert::{Advert, Details};
 use gossip_core::condition::NodeCondition;
-use gossip_core::fact::NodeCard;
+use gossip_core::fact::{Claim, NodeCard};
 use gossip_core::id::{JobId, NodeId};
 use gossip_core::market::Answer;
 use gossip_core::moment::{Moment, WallTime};
@@ -24,7 +24,7 @@ use crate::effect::Reply;
 use crate::jobs::cron;
 use crate::policy::promise::Promise;
 use crate::policy::rollout::rollback;
-use crate::policy::volumes::host_paths;
+use crate::policy::volumes::{self, host_paths};
 use crate::policy::{admission, job_status, quota};
 use crate::problems::Condition;
 use crate::view::{
@@ -250,6 +250,13 @@ impl Core {
     /// What is wrong with jobs and their tasks.
     pub fn job_conditions(&self, now: WallTime) -> Vec<Condition> {
         self.view().job_conditions(now)
+    }
+
+    /// The jobs that have a task whose volume cannot be used now, each with the cause.
+    pub fn jobs_without_volumes(&self) -> impl Iterator<Item = (JobId, String)> {
+        self.state().all_claims().filter_map(|(_, Claim { slot, .. })| {
+            Some((slot.job, volumes::unavailable(&self.cluster, slot)?))
+        })
     }
 
     /// The runs of a schedule that were not removed.

@@ -276,6 +276,6 @@ impl View<'_> {
         let (cause, hint) =
             (format!("the run {name} failed: {end}"), format!("see `starling logs {name}`"));
         let failed = Condition::new(Code::ScheduledRunFailed, &schedule.reference(), cause, hint);
-        Some(failed.of_job(*job, &schedule.namespace).since(at))
+        Some(failed.of_job(*job, &schedule.namespace).in_project(schedule.project()).since(at))
     }
 }

@@ -24,6 +24,15 @@ export function deleteDrafts(identity?: Identity): void {
   for (const key of keysOf(identity)) localStorage.removeItem(key);
 }
 
+/** All drafts of this login, by name. */
+export function useDrafts<T>(): [name: string, draft: T][] {
+  const identity = useContext(IdentityContext);
+  return keysOf(identity).map((key) => [
+    key.slice(prefixOf(identity).length),
+    JSON.parse(localStorage.getItem(key) ?? "{}"),
+  ]);
+}
+
 export interface DraftState<T> {
   /** Undefined until the user changes something. */
   draft?: T;

@@ -22,6 +22,7 @@ test("a project is deployed, edited, restarted, rolled back and removed", async 
   const db = shellService("db", "echo db started", variables, "volumes: [data:/data]");
   const web = shellService("web", "echo web one", ALWAYS, "depends_on: [db]");
   const file = `# The shop.\nservices:\n${db}${web}volumes:\n  data:\n`;
+  const dotenv = `# comment\nA='a=b $c' # one\nDB_PASSWORD="\${A} #d"`;
   const warnings = page.getByTestId("warnings").locator("p");
   const logs = page.getByRole("log").locator("samp");
   await dashboard.open("/deploy");
@@ -35,7 +36,7 @@ test("a project is deployed, edited, restarted, rolled back and removed", async 
     await expect(page.getByTestId("verdict")).toHaveAttribute("data-survives", "false");
     await expect(page.getByRole("article", { name: "shop-db" })).toContainText("1 on n1");
     await dashboard.audit("deploy-warnings");
-    await dashboard.field("variables").fill("# comment\nDB_PASSWORD=a=b $c #d");
+    await dashboard.field("variables").fill(dotenv);
     await expect(dashboard.button("apply")).toBeDisabled();
     await dashboard.deploy();
     await dashboard.expectProject("healthy", 1);
@@ -69,7 +70,7 @@ test("a project is deployed, edited, restarted, rolled back and removed", async 
 
   await test.step("a comment restarts nothing", async () => {
     await expect(dashboard.field("file")).toHaveValue(file);
-    await expect(dashboard.field("variables")).toHaveValue("DB_PASSWORD=a=b $c #d");
+    await expect(dashboard.field("variables")).toHaveValue(dotenv);
     const before = await cluster.tasks("shop-web");
     await dashboard.editFile("# The shop.", "# Our shop.");
     await dashboard.deploy();
@@ -123,6 +124,20 @@ test("a release that exits at once has failed, and is never shown as healthy", a
   await dashboard.go("/");
   await expect(dashboard.health).toHaveAttribute("data-state", "critical");
   await expect(dashboard.rows("Projects")).toHaveText([/^crash.*down.* 7/]);
+});
+
+test("a project is not healthy after a scheduled run has failed", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  const dump = shellService("dump", "exit 9", "x-starling: {cron: '0 0 1 1 *'}");
+  await cluster.n1.api("/apply", { file: composeFile("nightly", shellService("app"), dump) });
+  await dashboard.open("/projects/nightly");
+  await dashboard.expectProject("healthy");
+  await cluster.n1.api("/jobs/nightly-dump/dispatch", {});
+  await expect(dashboard.projectHealth).toHaveAttribute("data-health", "degraded");
+  await expect(page.getByTestId("progress")).toContainText(/dump.* 9/);
 });
 
 test("a deployment says what it waits for, also after a reload, and delays no plan", async ({
@@ -275,6 +290,14 @@ test("a checkout's project is edited, and keeps its shipped files and secrets", 
   await dashboard.button("plan").click();
   await expect(page.locator("[data-code=bad_file]")).toContainText("/page");
   await dashboard.editFile("./other/page", "./page");
+  await dashboard.field("copies").selectOption("2");
+  await dashboard.button("plan").click();
+  await expect(page.getByRole("alert")).toContainText(directory);
+  await dashboard.field("copies").selectOption("1");
+  await dashboard.field("variables").fill("PIN=1234");
+  await dashboard.button("plan").click();
+  await expect(page.locator("[data-outcome=updated]")).toHaveCount(1);
+  await dashboard.field("variables").clear();
   await dashboard.editFile("MODE: one", "MODE: two");
   await dashboard.deploy();
   await dashboard.expectProject("healthy", 2);
@@ -282,6 +305,8 @@ test("a checkout's project is edited, and keeps its shipped files and secrets", 
   expect(await cluster.n1.cli(["exec", "site-app", "/bin/sh", "-c", script])).toBe(
     "the page,the banner,the key,4711,$5,two",
   );
+  await dashboard.openTab("Edit");
+  await expect(page.getByTestId("owner")).toContainText(directory);
   await cluster.n1.cli(["compose", "-p", "site", "down"]);
 });
 
@@ -323,6 +348,27 @@ test("a draft survives a link, a reload and a lost login, but not a logout", asy
     page.removeAllListeners("dialog");
   }
   expect(await page.evaluate(() => localStorage.length)).toBe(0);
+});
+
+test("a draft outlives its project, and a renamed volume is announced", async ({
+  dashboard,
+  page,
+  cluster,
+}) => {
+  const app = shellService("app", "true", "volumes: [old:/data]");
+  await cluster.n1.api("/apply", { file: `${composeFile("gone", app)}volumes:\n  old:\n` });
+  await dashboard.open("/projects/gone/edit");
+  await dashboard.editFile("[old:", "[new:");
+  await dashboard.editFile("  old:", "  new:");
+  await dashboard.button("plan").click();
+  await expect(page.getByTestId("warnings").locator("p")).toHaveText([/volume old/]);
+  await cluster.n1.cli(["compose", "-p", "gone", "down", "-v"]);
+  await page.getByRole("navigation", { name: "Other drafts" }).getByRole("link").click();
+  await dashboard.button("keep").click();
+  await dashboard.deploy();
+  await dashboard.expectProject("healthy");
+  await cluster.n1.cli(["volume", "inspect", "gone_new"]);
+  await cluster.n1.cli(["compose", "-p", "gone", "down", "-v"]);
 });
 
 test("a drain leaves a service without `restart` running", async ({ dashboard, page, cluster }) => {

@@ -156,5 +156,18 @@ test("a site survives a power cut during a deployment, a bad update and a delete
     expect(await inDb(hosts, survivor, "cat /data/index.html")).toBe("first order");
   });
 
+  await test.step("an isolated primary does not call its paused services healthy", async () => {
+    await expect(verdict).toHaveAttribute("data-survives", "true");
+    await browser.openTab("Services");
+    const nodes = browser.rows("Services").locator("[data-heading=Nodes]");
+    const isolated = (await nodes.first().innerText()) as HostName;
+    await page.evaluate(() => sessionStorage.clear());
+    browser = await hosts.open(page, isolated, "/projects/shop");
+    await hosts.act(isolated, "isolate");
+    await expect(browser.rows("Services").first()).toHaveText(/^dbunreachable/);
+    await hosts.act(isolated, "reconnect");
+    await browser.expectProject("healthy");
+  });
+
   await hosts.cli(survivor, "compose", "-p", "shop", "down");
 });

@@ -198,9 +198,10 @@ impl Follower {
 pub(crate) async fn run() -> Result<u8, Failed> {
     let top = std::env::current_dir()?;
     let order = crate::client::parse(&fs::read(top.join(FollowOrder::FILE))?)?;
+    let clone = format!("{}/", top.join(CLONE).display());
     let outcome = match (Follower { order, top }).run().await {
         Ok(commit) => FollowOutcome::Done(commit),
-        Err(failed) => FollowOutcome::Failed(failed.one_line()),
+        Err(failed) => FollowOutcome::Failed(failed.one_line().replace(&clone, "")),
     };
     Output { format: Format::Human }.line(&serde_json::json!(outcome).to_string()).map(|()| 0)
 }

@@ -17,6 +17,7 @@ use starling_api::file::revision::{Rollout, fingerprint};
 use starling_api::file::storage::{VOLUMES, volume_name};
 use starling_api::frameworks::inventory::Workload;
 use starling_api::volumes::backups::LastBackup;
+use starling_core::problems::{Code, Condition};
 use starling_core::view::impact::Planned;
 
 use super::{Member, ProjectName};
@@ -47,7 +48,13 @@ impl Cluster {
             Some((*node, all.min_by_key(|own| (own.is_loopback(), own.is_ipv6()))?))
         };
         let nodes = state.nodes().map(|(node, _)| *node);
+        let conditions = core.job_conditions(now.wall);
+        let of_runs = conditions.iter().map(Condition::problem).filter(|problem| {
+            matches!(problem.code, Code::ScheduledRunFailed | Code::ScheduledRunMissed)
+        });
+        let of_runs = of_runs.filter_map(|own| Some((own.job?, own.cause.clone())));
         let members = Members {
+            obstacles: of_runs.chain(core.jobs_without_volumes()).collect(),
             now: now.wall,
             silent: nodes.filter(|node| core.is_silent(node, now.moment)).collect(),
             addresses: state.nodes().filter_map(address).collect(),

@@ -1,4 +1,4 @@
-//! Keeps only the lines of a log that contain a text.
+//! Keeps only the lines of a log that contain a text, apart from their colours.
 //!
 //! It runs on the node that was asked, so it also searches the output of nodes of an earlier release.
 
@@ -31,7 +31,8 @@ struct Search {
 impl Search {
     fn emit(&self, (task, stream): (String, u8), line: Partial, out: &mut Vec<u8>) {
         let Partial { node, at_ns, mut bytes } = line;
-        if String::from_utf8_lossy(&bytes).to_lowercase().contains(&self.text) {
+        let shown = anstream::adapter::strip_str(&String::from_utf8_lossy(&bytes)).to_string();
+        if shown.to_lowercase().contains(&self.text) {
             bytes.extend((!bytes.ends_with(b"\n")).then_some(b'\n'));
             let item = LogItem::Output { task, node, at_ns, stream, data: BASE64.encode(&bytes) };
             out.extend(serde_json::to_vec(&item).unwrap_or_default());
@@ -91,7 +92,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_matches_do_not_depend_on_how_the_output_is_split() {
-        let output = "first CAFÉ\nother\ncafe\nlast café".as_bytes();
+        let output = "first \x1b[31mCA\x1b[0mFÉ\nother\ncafe\nlast café".as_bytes();
         for seed in 0..200 {
             let (mut rng, mut rest, mut records) =
                 (StdRng::seed_from_u64(seed), output, Vec::new());
@@ -110,7 +111,8 @@ mod tests {
                 let Ok(LogItem::Output { data, .. }) = item else { panic!("{item:?}") };
                 BASE64.decode(data.as_bytes()).expect("Base64")
             });
-            assert_eq!(found.flatten().collect::<Vec<_>>(), "first CAFÉ\nlast café\n".as_bytes());
+            let expected = "first \x1b[31mCA\x1b[0mFÉ\nlast café\n";
+            assert_eq!(found.flatten().collect::<Vec<_>>(), expected.as_bytes());
         }
     }
 }

@@ -120,11 +120,9 @@ fn files_may_have_the_sizes_of_the_manual() {
         assert_eq!(project.is_ok(), is_accepted);
     }
     let sent = |length| {
-        Project::of_text(
-            &padded("services: {a: {image: x}}\n", length),
-            Some("a".into()),
-            [].into(),
-        )
+        let text = padded("name: a\nservices: {a: {image: x}}\n", length);
+        let file = crate::file::revision::SourceFile { text, ..Default::default() };
+        Project::of_text(&file, Default::default(), None)
     };
     assert!(sent(1 << 20).is_ok() && sent((1 << 20) + 1).is_err());
     let object = format!("---\nkind: ConfigMap\ndata: {{a: {}}}\n", "x".repeat(400 << 10));

@@ -111,7 +111,7 @@ pub struct ProjectStatus {
     pub data: Vec<ProjectData>,
 }
 
-/// What the answering node knows of the members.
+/// What the answering node knows of the members and their jobs.
 #[derive(Clone, Debug, Default)]
 pub struct Members {
     pub now: WallTime,
@@ -119,6 +119,8 @@ pub struct Members {
     pub silent: BTreeSet<NodeId>,
     pub addresses: BTreeMap<NodeId, IpAddr>,
     pub floating: Option<IpAddr>,
+    /// Why a job does no work although it runs or is scheduled.
+    pub obstacles: BTreeMap<JobId, String>,
 }
 
 impl ServiceState {
@@ -216,12 +218,22 @@ impl ServiceStatus {
                 || is_scaled_away(&job.spec, &task.view)
                 || (job.spec.global && task.view.ended))
         });
-        let replicas = Vec::from_iter(tasks.map(|task| (task, replica_state(task, members))));
+        let replicas = Vec::from_iter(tasks.map(|task| {
+            match (replica_state(task, members), members.obstacles.get(&job.view.id)) {
+                ((ServiceState::Ready, _), Some(why)) => {
+                    (task, (ServiceState::Unreachable, why.clone()))
+                }
+                (own, _) => (task, own),
+            }
+        }));
         let worst = replicas.iter().map(|(_, own)| own.clone()).min();
         let update = job.view.updating.as_ref().filter(|update| !update.held);
         let own = match (job.view.state, worst, update) {
             (JobState::Stopped, ..) => (ServiceState::Stopped, String::new()),
-            (JobState::Scheduled, ..) => (ServiceState::Scheduled, String::new()),
+            (JobState::Scheduled, ..) => match members.obstacles.get(&job.view.id) {
+                Some(cause) => (ServiceState::Failed, cause.clone()),
+                None => (ServiceState::Scheduled, String::new()),
+            },
             (JobState::Succeeded, ..) => (ServiceState::Completed, String::new()),
             (JobState::Failed, worst, _) => (ServiceState::Failed, worst.unwrap_or_default().1),
             (_, None, _) if job.view.wanted == 0 => (ServiceState::Stopped, String::new()),

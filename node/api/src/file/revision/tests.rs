@@ -17,8 +17,9 @@ fn app(version: &str) -> String {
 }
 
 fn request(file: &str, directory: &str) -> UpRequest {
-    let variables = [("KEY".to_owned(), format!("hunter2{}", directory.len()))].into();
-    let project = Project::of_text(file, Some("shop".to_owned()), variables).expect("a project");
+    let env_file = format!("COMPOSE_PROJECT_NAME=shop\nKEY=hunter2{}", directory.len());
+    let file = SourceFile { text: file.to_owned(), env_file };
+    let project = Project::of_text(&file, Default::default(), None).expect("a project");
     let stack = project.translate(&Site::new("default", &home(), |_| Ok(()))).expect("a stack");
     let values = stack.prerequisites(&|_, _| Ok(Vec::new())).expect("its values");
     let checkout = Checkout { directory: directory.into(), ..Checkout::default() };

@@ -102,7 +102,7 @@ export interface Follow {
 
 export interface ProjectFile {
   revision: number;
-  file: { text: string; variables: Record<string, string> } | null;
+  file: { text: string; env_file: string } | null;
   copies: number;
   guard: Guard | null;
   owner: Source | null;

@@ -11,6 +11,7 @@ import { pageErrors, useDist } from "./fixtures";
 export { expect };
 
 export type HostName = "n1" | "n2" | "n3";
+type HostAction = "power-off" | "boot" | "isolate" | "reconnect" | "allow-reboot";
 
 interface SshLogin {
   url: string;
@@ -74,7 +75,7 @@ export class Hosts {
     return this.#call({ host, action: "cli", args });
   }
 
-  act(host: HostName, action: "power-off" | "boot" | "allow-reboot"): Promise<string> {
+  act(host: HostName, action: HostAction): Promise<string> {
     return this.#call({ host, action });
   }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a stored image, shipped copy or value stands in only for the keys that it was made from.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,11 +11,11 @@ use gossip_core::container::Provided;
 use gossip_core::object::{Kind, ObjectName};
 use serde_json::{Map, Value};
 
-use crate::file::FILE_BYTES_MAX;
 use crate::file::compose::{
-    LocalMount, LocalUse, Options, Project, Stack, StackJob, Variables, invalid, items,
+    LocalMount, LocalUse, Options, Project, Stack, StackJob, invalid, items,
 };
-use crate::file::revision::{Definition, Model};
+use crate::file::revision::{Definition, Model, SourceFile};
+use crate::file::{FILE_BYTES_MAX, Files};
 use crate::objects::Base64;
 use crate::types::Complaint;
 
@@ -25,29 +26,53 @@ fn mount_source<'a>(keys: &'a Map<String, Value>, target: &str) -> Option<&'a Va
     items(keys.get("volumes")?).find(|mount| mount["target"] == target)?.get("source")
 }
 
-impl Project {
-    pub fn of_text(
-        text: &str,
-        name: Option<String>,
-        variables: Variables,
-    ) -> Result<Self, Complaint> {
-        Self::of_text_in(text, Options { name, variables, ..Options::default() }, None)
+/// Reads from a directory that has only the file and its `.env`.
+fn with_files<T>(
+    SourceFile { text, env_file }: &SourceFile,
+    options: Options,
+    directory: Option<&Path>,
+    read: fn(&Options, Files<'_>) -> Result<T, Complaint>,
+) -> Result<T, Complaint> {
+    if text.len() > FILE_BYTES_MAX {
+        return Err(invalid("it is larger than 1 MiB").hint("split it into several projects"));
     }
+    let directory = directory.unwrap_or(NO_DIRECTORY.as_ref()).to_owned();
+    let (path, dotenv) = (PathBuf::from("compose.yaml"), directory.join(".env"));
+    let wants_other = Cell::new(false);
+    let files = |wanted: &Path, _| match wanted {
+        _ if wanted == path => Ok(text.as_str().into()),
+        _ if wanted == dotenv && !env_file.is_empty() => Ok(env_file.as_str().into()),
+        _ => {
+            wants_other.set(wants_other.get() || wanted != dotenv);
+            Err(io::ErrorKind::NotFound.into())
+        }
+    };
+    read(&Options { files: vec![path.clone()], directory, ..options }, &files).map_err(
+        |mut error| {
+            error
+                .why
+                .iter_mut()
+                .for_each(|why| *why = why.replace(&format!("{NO_DIRECTORY}/"), ""));
+            let hint = "the agent has only this file and its `.env`; use `starling compose up`";
+            error.hint = error.hint.take().or(wants_other.get().then(|| hint.to_owned()));
+            error
+        },
+    )
+}
 
+impl Project {
     /// Relative paths start at the `directory` of the project that it updates.
-    pub fn of_text_in(
-        text: &str,
+    pub fn of_text(
+        file: &SourceFile,
         options: Options,
         directory: Option<&Path>,
     ) -> Result<Self, Complaint> {
-        if text.len() > FILE_BYTES_MAX {
-            return Err(invalid("it is larger than 1 MiB").hint("split it into several projects"));
-        }
-        let path = PathBuf::from("compose.yaml");
-        let directory = directory.unwrap_or(NO_DIRECTORY.as_ref()).to_owned();
-        Self::load(&Options { files: vec![path.clone()], directory, ..options }, &|wanted, _| {
-            (wanted == path).then(|| text.into()).ok_or(io::ErrorKind::NotFound.into())
-        })
+        with_files(file, options, directory, Self::load)
+    }
+
+    /// The name that the file or its `.env` gives the project.
+    pub fn name_in_text(file: &SourceFile) -> Result<Option<String>, Complaint> {
+        with_files(file, Options::default(), None, Self::stated_name)
     }
 
     /// The stored value of a secret or config, if the file defines it as that revision did.

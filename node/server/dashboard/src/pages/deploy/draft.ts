@@ -1,7 +1,6 @@
 // The fields of the deployment form, and the request that they make.
 
 import type { ProjectReport } from "../../api/project-types";
-import { parseVariables } from "../../variables";
 
 export interface Draft {
   file: string;
@@ -43,7 +42,7 @@ export function requestOf(draft: Draft, planned?: ProjectReport): object {
   return {
     file: draft.file,
     project: draft.project.trim() || undefined,
-    variables: draft.variables.trim() ? parseVariables(draft.variables) : undefined,
+    env_file: draft.variables.trim() ? draft.variables : undefined,
     // The agent refuses these for any other kind of file.
     compose: Object.values(compose).some((value) => value !== undefined) ? compose : undefined,
   };

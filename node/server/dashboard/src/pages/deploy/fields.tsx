@@ -32,7 +32,7 @@ export function Fields({ draft, onChange }: FieldsProps) {
         <textarea {...bind("file")} rows={isNew ? 12 : 18} required placeholder={EXAMPLE} />
       </label>
       <label>
-        Compose variables, one NAME=value per line
+        Compose variables, as in .env
         <textarea {...bind("variables")} rows={3} autocomplete="off" />
       </label>
       <div class="compose-options">

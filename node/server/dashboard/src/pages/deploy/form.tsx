@@ -12,6 +12,7 @@ import { useDraft } from "../../drafts";
 import * as format from "../../format";
 import { type Draft, requestOf } from "./draft";
 import { Fields } from "./fields";
+import { OtherDrafts } from "./other-drafts";
 import { Plan, Result } from "./plan";
 
 type Step = "diff" | "apply";
@@ -38,8 +39,11 @@ function isDeployable({ step, report }: Outcome): boolean {
 function Overtaken({ revision, onKeep }: { revision?: number; onKeep: () => void }) {
   return (
     <div class="notice warn stack" data-testid="overtaken">
-      <strong>Revision {revision} was deployed after you began this draft.</strong>
-      <p>Your draft lacks its changes. Discard the draft, or go on and review what it undoes.</p>
+      <strong>
+        {revision ? `Revision ${revision} was deployed` : "The project may have changed"} after you
+        began this draft.
+      </strong>
+      <p>Your draft lacks those changes. Discard the draft, or go on and review what it undoes.</p>
       <div>
         <button type="button" name="keep" onClick={onKeep}>
           Go on with my draft
@@ -94,6 +98,7 @@ export function DeployForm({ name, initial }: { name: string; initial: Draft }) 
           onKeep={() => setDraft({ ...draft, parent: initial.parent })}
         />
       )}
+      <OtherDrafts shown={name} project={initial.project} />
       {!isSaved && <Warning>The browser cannot store this draft. Keep this page open.</Warning>}
       <form
         class="card"

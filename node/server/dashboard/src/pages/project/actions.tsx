@@ -1,8 +1,9 @@
 // Starts, restarts, stops and removes a project's services.
 
-import type { ProjectName } from "../../api/project-types";
+import type { Project, ProjectName } from "../../api/project-types";
 import { act } from "../../api/projects";
 import { Action } from "../../components/action";
+import { Warning } from "../../components/feedback";
 import { notify } from "../../components/toast";
 import * as format from "../../format";
 import { href } from "../../router";
@@ -25,7 +26,7 @@ export function RestartServiceAction(props: { project: ProjectName; service: str
   );
 }
 
-export function ProjectActions({ project }: { project: ProjectName }) {
+export function ProjectActions({ project }: { project: Project }) {
   const name = format.qualifiedName(project);
   const request = (action: string, done: string) => async (): Promise<undefined> => {
     const { changed, notices } = await act(project, action);
@@ -78,6 +79,11 @@ export function ProjectActions({ project }: { project: ProjectName }) {
           Volumes, networks, secrets and configs are kept. A service with anonymous volumes stays
           listed as stopped, so that the next deployment finds its data. The history stays too.
         </p>
+        {project.status.git && (
+          <Warning>
+            It stops following its repository, whose login and variables are deleted.
+          </Warning>
+        )}
       </Action>
     </>
   );

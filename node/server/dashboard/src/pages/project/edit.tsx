@@ -5,7 +5,6 @@ import type { Project, ProjectFile } from "../../api/project-types";
 import { projectPath } from "../../api/projects";
 import { Loaded, Warning, Warnings } from "../../components/feedback";
 import { useRoute } from "../../router";
-import { formatVariables } from "../../variables";
 import { type Draft, EMPTY_DRAFT } from "../deploy/draft";
 import { DeployForm } from "../deploy/form";
 import { OwnerNotice } from "../deploy/plan";
@@ -19,7 +18,7 @@ function draftOf(project: Project, { revision, file, copies, guard }: ProjectFil
     ...(guard && { trial: String(guard.trial_s), start: String(guard.start_s) }),
     file: file?.text ?? "",
     project: `${project.namespace}/${project.name}`,
-    variables: formatVariables(file?.variables ?? {}),
+    variables: file?.env_file ?? "",
     copies: String(copies),
     guard: guard ? "on" : "off",
     // The user sees all services in the stored file, and deletes one to remove it.

@@ -11,6 +11,7 @@ import { RelatedProblems } from "../../components/problems";
 import { HealthBadges } from "../../components/project-facts";
 import { ProjectVerdict } from "../../components/verdict";
 import { href, url } from "../../router";
+import { OtherDrafts } from "../deploy/other-drafts";
 import { ProjectActions } from "./actions";
 import { EditTab } from "./edit";
 import { HistoryTab } from "./history";
@@ -53,7 +54,12 @@ export function ProjectPage({ id, tab = "services" }: { id: string; tab?: string
       <Loaded resource={resource}>
         {() =>
           !project ? (
-            <Empty>The cluster has no such project.</Empty>
+            <>
+              <Empty>The cluster has no such project.</Empty>
+              <OtherDrafts
+                project={resource.data && `${resource.data.namespace}/${resource.data.name}`}
+              />
+            </>
           ) : (
             <>
               <Progress project={project} />

@@ -65,6 +65,13 @@ function Consequences(props: RollbackProps) {
   );
 }
 
+/** The dialog holds on to the revision that it has shown, so another attempt would fail too. */
+function explain(cause: unknown): never {
+  const { status, failure } = ApiError.from(cause);
+  const hint = failure.code === "changed_before" ? "open this dialog again" : failure.hint;
+  throw new ApiError(status, { ...failure, hint });
+}
+
 export function RollbackAction({ project, target }: RollbackProps) {
   const goal = `${format.qualifiedName(project)} to revision ${target.number}`;
   async function run(form: FormData): Promise<undefined> {
@@ -73,7 +80,7 @@ export function RollbackAction({ project, target }: RollbackProps) {
       parent: project.revision,
       with_data: form.has("with_data"),
       until: "healthy",
-    });
+    }).catch(explain);
     const warnings = events.flatMap((event) => (event.event === "warning" ? event.message : []));
     notify(`Rolling back ${goal}`, warnings);
   }

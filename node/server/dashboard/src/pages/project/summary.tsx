@@ -55,7 +55,7 @@ export function Summary({ project: { status, copies, guard, home_name } }: { pro
           From: current && sourceText(current.source),
           Follows: git?.url,
           Copies: copies ?? 1,
-          Guard: guard ? `trial of ${guard.trial_s} s` : "off",
+          Guard: guard ? `trial of ${guard.trial_s} s` : git ? "only for commits" : "off",
           "Last backup": backupText(status),
           "Home node": home_name,
         }}
