@@ -10,6 +10,7 @@ use gossip_core::resources::Resources;
 use gossip_core::spec::{JobKind, JobSpec, OnLoss, Program, TaskSpec};
 use starling_api::file::compose::{Project, Site};
 use starling_api::file::project::Home;
+use starling_api::file::revision::SourceFile;
 use starling_core::view::impact::Outcome;
 use testnet::sim::{self, Judge, MUTANTS, Mutant, Options, SITUATIONS, Weather};
 
@@ -265,10 +266,9 @@ volumes: {data: , bulk: {x-starling: {copies: 1}}}
 
 #[test]
 fn the_impact_of_a_loss_is_what_happens() {
-    let (mut outcomes, project) = (
-        BTreeSet::new(),
-        Project::of_text(PROJECT, Some("app".to_owned()), [].into()).expect("valid"),
-    );
+    let file = SourceFile { text: format!("name: app\n{PROJECT}"), ..SourceFile::default() };
+    let project = Project::of_text(&file, Default::default(), None).expect("valid");
+    let mut outcomes = BTreeSet::new();
     for (seed, copies) in (0..6).zip([1, 2].into_iter().cycle()) {
         let cores = [&[8, 8, 8][..], &[8, 3, 1], &[8, 8]][seed as usize % 3];
         let hosts = Vec::from_iter(cores.iter().map(|cores| Resources::new(1000 * cores, 8 << 30)));

@@ -131,13 +131,12 @@ test("a project is not healthy after a scheduled run has failed", async ({
   page,
   cluster,
 }) => {
-  const dump = shellService("dump", "exit 9", "x-starling: {cron: '0 0 1 1 *'}");
+  const dump = shellService("dump", "exit 9", "x-starling: {cron: '*/3 * * * * *'}");
   await cluster.n1.api("/apply", { file: composeFile("nightly", shellService("app"), dump) });
   await dashboard.open("/projects/nightly");
-  await dashboard.expectProject("healthy");
-  await cluster.n1.api("/jobs/nightly-dump/dispatch", {});
   await expect(dashboard.projectHealth).toHaveAttribute("data-health", "degraded");
   await expect(page.getByTestId("progress")).toContainText(/dump.* 9/);
+  await cluster.n1.cli(["compose", "-p", "nightly", "down"]);
 });
 
 test("a deployment says what it waits for, also after a reload, and delays no plan", async ({
@@ -267,9 +266,10 @@ test("a checkout's project is edited, and keeps its shipped files and secrets", 
     "deploy: {replicas: 2}",
     "volumes: ['./page:/page:ro']",
   );
+  const store = shellService("store", "true", "volumes: ['./data:/data']");
   const secrets = "secrets:\n  key: {file: ./key}\n  pin: {environment: PIN}\n";
   const files = {
-    "compose.yaml": composeFile("site", app, spread) + secrets,
+    "compose.yaml": composeFile("site", app, spread, store) + secrets,
     ".env": "PIN=4711",
     page: "the page,",
     key: "the key,",
@@ -283,7 +283,7 @@ test("a checkout's project is edited, and keeps its shipped files and secrets", 
   await expect(page.getByTestId("owner")).toContainText(directory);
   await expect(dashboard.field("file")).not.toHaveValue(/4711|the key/);
   await dashboard.button("plan").click();
-  await expect(page.locator("[data-outcome=unchanged]")).toHaveCount(2);
+  await expect(page.locator("[data-outcome=unchanged]")).toHaveCount(3);
   await dashboard.audit("project-owned");
 
   await dashboard.editFile("./page", "./other/page");

@@ -19,7 +19,7 @@ import { Projects } from "./projects";
 import { UpgradeProgress } from "./upgrade";
 
 /** With more tasks than this, the cards show only counts and the tasks are not fetched. */
-const TASKS_MAX = 300;
+const TASKS_MAX = 100;
 
 function HostWarnings({ status: { name, warnings } }: { status: Status }) {
   if (warnings.length === 0) return null;
