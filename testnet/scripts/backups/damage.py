@@ -26,5 +26,6 @@ def expect_damage_to_stop_restores(
     restore = "backup restore --volume=ledger"
     for command in ("backup verify", f"{restore} --replace", f"{restore} --as=other"):
         expect(f"`{command}` fails", host.cli(*command.split(), check=False).returncode != 0, True)
+    expect("damaged", [backup.get("damaged") for backup in host.items("backup", "ls")], [True])
     expect("volumes", list(cluster.volumes()), ["ledger"])
     expect_file(cluster, "rows", {host.name: "new"})

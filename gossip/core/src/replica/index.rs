@@ -1,4 +1,4 @@
-//! In-memory indexes: jobs by name, spec and owner label, and objects by kind and namespace.
+//! In-memory indexes: jobs by name, spec, owner and project, and objects by kind and namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ pub(crate) struct Index {
     specs: BTreeMap<String, BTreeSet<ContentHash>>,
     /// The specs of each [`JobSpec::document_id`].
     owned: BTreeMap<String, BTreeSet<ContentHash>>,
+    /// The specs of the projects of a name, in whatever namespace.
+    projects: BTreeMap<String, BTreeSet<ContentHash>>,
     /// By kind, then by namespace. Deleted objects stay.
     objects: BTreeMap<String, BTreeMap<String, BTreeSet<ObjectId>>>,
 }
@@ -53,6 +55,9 @@ impl Index {
         if let Some(id) = spec.document_id() {
             self.owned.entry(id.to_owned()).or_default().insert(hash);
         }
+        if let Some(project) = spec.project() {
+            self.projects.entry(project.to_owned()).or_default().insert(hash);
+        }
     }
 
     /// It is not any more.
@@ -60,6 +65,9 @@ impl Index {
         remove(&mut self.specs, spec.name.clone(), hash);
         if let Some(id) = spec.document_id() {
             remove(&mut self.owned, id.to_owned(), hash);
+        }
+        if let Some(project) = spec.project() {
+            remove(&mut self.projects, project.to_owned(), hash);
         }
     }
 
@@ -75,6 +83,10 @@ impl Index {
 
     pub(crate) fn owned_by(&self, id: &str) -> impl Iterator<Item = &JobId> + use<'_> {
         self.owned.get(id).into_iter().flatten().flat_map(|spec| self.of_spec(spec))
+    }
+
+    pub(crate) fn of_project(&self, name: &str) -> impl Iterator<Item = &JobId> + use<'_> {
+        self.projects.get(name).into_iter().flatten().flat_map(|spec| self.of_spec(spec))
     }
 
     pub(crate) fn of_spec(&self, spec: &ContentHash) -> impl Iterator<Item = &JobId> {

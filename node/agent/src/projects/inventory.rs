@@ -11,7 +11,6 @@ use starling_api::file::project::{
 };
 use starling_api::frameworks::document::Collection;
 use starling_api::frameworks::inventory::{Instance, Workload};
-use starling_core::view::Ended;
 
 use crate::access::Principal;
 use crate::containers::{Container, with_job};
@@ -55,9 +54,8 @@ impl ProjectName {
     }
 
     fn jobs(&self, reader: Reader<'_>, service: Option<&str>) -> Vec<Workload> {
-        reader.list(Ended::Shown, |spec| {
+        reader.of_project(&self.name, |spec| {
             spec.namespace == self.namespace
-                && spec.project() == Some(&self.name)
                 && service.is_none_or(|wanted| {
                     spec.labels.get(SERVICE_LABEL).is_some_and(|own| own == wanted)
                 })

@@ -86,6 +86,14 @@ impl Reader<'_> {
         self.workloads(self.core.state().jobs_named(name), |spec| spec.namespace == namespace)
     }
 
+    pub(crate) fn of_project(
+        self,
+        name: &str,
+        is_wanted: impl Fn(&JobSpec) -> bool,
+    ) -> Vec<Workload> {
+        self.workloads(self.core.state().jobs_of_project(name), is_wanted)
+    }
+
     pub(crate) fn owned_by(self, owner: &Document) -> Vec<Workload> {
         self.workloads(self.core.state().jobs_owned_by(owner.id()), |spec| {
             spec.namespace == owner.namespace

@@ -53,6 +53,11 @@ impl State {
         self.index.owned_by(id)
     }
 
+    /// The jobs of the Compose projects of this name in all namespaces, including removed ones.
+    pub fn jobs_of_project(&self, name: &str) -> impl Iterator<Item = &JobId> + use<'_> {
+        self.index.of_project(name)
+    }
+
     /// The id of the job that continues this one. Every node derives the same id, so two
     /// concurrent starts create one job.
     pub fn successor(job: &JobId) -> JobId {
