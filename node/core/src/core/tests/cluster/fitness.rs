@@ -132,7 +132,7 @@ fn a_task_that_crashes_every_65_seconds_is_a_problem_until_it_stops() {
 fn only_what_follows_from_a_lost_node_is_its_effect() {
     let of = |code, subject, since| {
         Condition::new(code, subject, String::new(), "")
-            .in_namespace("default")
+            .of_job(gossip_core::id::JobId::new([1; 16]), "default")
             .since(WallTime(since))
     };
     let conditions = [
