@@ -6,7 +6,7 @@ use starling_api::frameworks::inventory::Workload;
 use starling_api::query::RemoveQuery;
 use starling_core::effect::JobEdit;
 
-use super::stop::{KILLED_WITHIN, SIGKILL};
+use super::stop::{KILL, KILLED_WITHIN, SIGKILL};
 use super::{Container, Containers, Locked, StopOptions, conflict};
 use crate::access::Principal;
 use crate::error::ServiceError;
@@ -57,9 +57,9 @@ impl Containers {
                 container.name
             )));
         }
-        self.signal_and_wait(principal, &container, SIGKILL, KILLED_WITHIN).await?;
-        self.remove_locked(principal, &container, options.volumes || container.is_removed_at_exit())
-            .await
+        let volumes = options.volumes || container.is_removed_at_exit();
+        let remove = self.remove_locked(principal, &container, volumes);
+        self.terminate_then(principal, &container, KILL, remove).await
     }
 
     /// Removes one replica of a Compose service, or all. The job goes with the last one, unless it must

@@ -1,5 +1,6 @@
 //! Stops, kills and pauses containers.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use gossip_core::id::JobId;
@@ -15,6 +16,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::jobs::lifecycle::wait_until_stopped;
 
 pub(super) const KILLED_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const KILL: (i32, Duration) = (SIGKILL, KILLED_WITHIN);
 pub(super) const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
@@ -23,6 +25,12 @@ const SIGTERM: i32 = 15;
 pub struct StopOptions {
     pub signal: Option<i32>,
     pub timeout: Option<Duration>,
+}
+
+/// Identifies the container's running process.
+fn run_of(container: &Container) -> Option<(u64, u32)> {
+    let task = container.task.as_ref().filter(|task| task.is_running())?;
+    Some((task.view.tender, task.view.restarts))
 }
 
 impl Containers {
@@ -41,6 +49,7 @@ impl Containers {
         let Some(job) = container.own_job()? else { return Ok(false) };
         self.cancel_update(principal, container).await?;
         // A job's own stop has its own timeout and signal, and does not record the exit code.
+        let end = self.end_on_request(principal, job);
         if (spec.kind == JobKind::Batch && task.restart.is_none())
             || options.timeout.is_some()
             || options.signal.is_some()
@@ -49,11 +58,55 @@ impl Containers {
             let _logged = self.run_pre_stop(principal, container, None).await;
             let signal = options.signal.or(task.stop_signal_number()).unwrap_or(SIGTERM);
             let limit = options.timeout.unwrap_or(Duration::from_millis(task.stop_grace_ms));
-            if !self.signal_and_wait(principal, container, signal, limit).await? {
-                self.signal_and_wait(principal, container, SIGKILL, KILLED_WITHIN).await?;
-            }
+            self.terminate_then(principal, container, (signal, limit), end).await?;
+        } else {
+            end.await?;
         }
-        self.end_on_request(principal, job).await.map(|()| true)
+        Ok(true)
+    }
+
+    /// Terminates the container's process, then awaits `end`, which must stop its job.
+    ///
+    /// Until its node learns of that stop, a restart policy can start another process. It is
+    /// terminated too, or it would get the job's whole grace period.
+    pub(super) async fn terminate_then(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        (signal, limit): (i32, Duration),
+        end: impl Future<Output = Result<(), ServiceError>>,
+    ) -> Result<(), ServiceError> {
+        self.terminate(principal, container, signal, limit).await?;
+        let job_of = |container: &Container| container.job.as_ref().map(|job| job.view.id);
+        let restarts = async {
+            let mut last = container.clone();
+            loop {
+                let restarted = |now: &Container| {
+                    job_of(now) == job_of(container)
+                        && run_of(now).is_some_and(|run| Some(run) != run_of(&last))
+                };
+                last = self.watch_container(principal, container, restarted).await.ok()??;
+                self.terminate(principal, &last, signal, limit).await.ok()?;
+            }
+        };
+        tokio::select! {
+            ended = end => ended,
+            Some::<Infallible>(never) = restarts => match never {},
+        }
+    }
+
+    /// Sends `signal`, and SIGKILL if the process still runs after `limit`.
+    async fn terminate(
+        &self,
+        principal: &Principal,
+        container: &Container,
+        signal: i32,
+        limit: Duration,
+    ) -> Result<(), ServiceError> {
+        if !self.signal_and_wait(principal, container, signal, limit).await? && signal != SIGKILL {
+            self.signal_and_wait(principal, container, SIGKILL, KILLED_WITHIN).await?;
+        }
+        Ok(())
     }
 
     /// Fails if the container may still run on an unreachable node.
@@ -121,26 +174,23 @@ impl Containers {
         signal: Option<i32>,
     ) -> Result<(), ServiceError> {
         let signal = signal.unwrap_or(SIGKILL);
-        if signal == SIGKILL {
-            self.cancel_update(principal, container).await?;
+        if signal != SIGKILL {
+            return self
+                .signal_and_wait(principal, container, signal, Duration::ZERO)
+                .await
+                .map(drop);
         }
-        self.signal_and_wait(
-            principal,
-            container,
-            signal,
-            if signal == SIGKILL { KILLED_WITHIN } else { Duration::ZERO },
-        )
-        .await?;
+        self.cancel_update(principal, container).await?;
         // Docker does not apply a restart policy to a container that was killed.
         match &container.job {
             Some(job)
-                if signal == SIGKILL
-                    && (container.record.is_some()
-                        || (container.is_project_replica() && container.is_whole_job())) =>
+                if container.record.is_some()
+                    || (container.is_project_replica() && container.is_whole_job()) =>
             {
-                self.end_on_request(principal, job.view.id).await
+                let end = self.end_on_request(principal, job.view.id);
+                self.terminate_then(principal, container, KILL, end).await
             }
-            _ => Ok(()),
+            _ => self.terminate(principal, container, SIGKILL, KILLED_WITHIN).await,
         }
     }
 
@@ -181,7 +231,7 @@ impl Containers {
     }
 
     /// Returns whether the process ended in time.
-    pub(super) async fn signal_and_wait(
+    async fn signal_and_wait(
         &self,
         principal: &Principal,
         container: &Container,
@@ -201,16 +251,9 @@ impl Containers {
             Err(error) if error.kind() == ErrorKind::Conflict => return Ok(true),
             sent => _ = sent?,
         }
-        let start = |container: &Container| {
-            container
-                .task
-                .as_ref()
-                .filter(|task| task.is_running())
-                .map(|task| (task.view.tender, task.view.restarts))
-        };
         Ok(timeout(
             limit,
-            self.watch_container(principal, container, |now| start(now) != start(container)),
+            self.watch_container(principal, container, |now| run_of(now) != run_of(container)),
         )
         .await
         .is_ok())

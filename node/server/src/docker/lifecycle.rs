@@ -13,7 +13,9 @@ use super::{Call, Refusal, Reply, json_lines, no_content, ok, text};
 use crate::streams::{produced, send_line};
 
 /// How long the end of a wait is held back for the clients that are attached.
-const OUTPUT_WITHIN: Duration = Duration::from_secs(1);
+const OUTPUT_WITHIN: Duration = Duration::from_secs(10);
+/// The same if the container will restart: its clients then stay attached, so this always elapses.
+const OUTPUT_BEFORE_RESTART: Duration = Duration::from_secs(1);
 
 fn modified(is_modified: bool) -> Reply {
     if is_modified { no_content() } else { Ok(StatusCode::NOT_MODIFIED.into_response()) }
@@ -103,13 +105,15 @@ pub(super) fn wait(call: &Call, it: Container) -> Reply {
         };
         // It fails only when the agent stops. The container may still run, and `docker wait` would
         // take any answer for its exit code.
-        let result =
-            match call.service.watch_container(&call.principal, &it, is_reached).await.ok()? {
-                Some(_) => json!({ "StatusCode": last_code }),
-                None => json!({ "StatusCode": console.exit_code().unwrap_or(last_code) }),
-            };
+        let reached = call.service.watch_container(&call.principal, &it, is_reached).await.ok()?;
+        let result = match reached {
+            Some(_) => json!({ "StatusCode": last_code }),
+            None => json!({ "StatusCode": console.exit_code().unwrap_or(last_code) }),
+        };
         // Clients take the answer to mean that they have all output.
-        let _late = tokio::time::timeout(OUTPUT_WITHIN, console.started.closed()).await;
+        let restarts = reached.is_some_and(|now| now.is_active());
+        let limit = if restarts { OUTPUT_BEFORE_RESTART } else { OUTPUT_WITHIN };
+        let _late = tokio::time::timeout(limit, console.started.closed()).await;
         send_line(&to, &result).await
     }))
 }
