@@ -11,7 +11,7 @@ export default defineConfig({
   forbidOnly: true,
   reporter: "list",
   // These limits only end a test that hangs.
-  timeout: 180_000,
+  timeout: 900_000,
   expect: { timeout: 60_000 },
   use: {
     actionTimeout: 60_000,

@@ -32,6 +32,8 @@ from .front_ends import (
 )
 from .lab import Lab, expect_success
 
+pytestmark = pytest.mark.breadth
+
 PORT_FORMS = ["plain_port", "ingress_port", "node_port"]
 # All ports are valid node ports, and are in Mesos offers.
 TAKEN = {"plain": 31001, "ingress": 31002, "node": 31003, "stopped": 31004}

@@ -15,6 +15,8 @@ from ..volumes.steps import eventually
 from .front_ends import Caller
 from .lab import CPUS, ON_FIRST, Lab, expect_error, expect_success
 
+pytestmark = pytest.mark.breadth
+
 # Several auctions. A preemption that is allowed begins after the first.
 OBSERVE_SECONDS = 3
 

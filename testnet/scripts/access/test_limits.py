@@ -34,6 +34,8 @@ from .bodies import (
 )
 from .lab import Lab, connect, expect_error, kubernetes_address, read_reply, request_head
 
+pytestmark = pytest.mark.breadth
+
 CLIENTS = 20
 MEMORY_MIB = 256
 # An agent without limits would exhaust the machine's memory.
@@ -157,7 +159,6 @@ def peak_mib(process: Path) -> int:
     return (int(kib["VmHWM"]) - int(kib["RssFile"])) >> 10
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize(("name", "shape"), list(product(ENDPOINTS, [*SHAPES, "chunked"])))
 def test_concurrent_bodies(lab: Lab, name: str, shape: str) -> None:
     endpoint = ENDPOINTS[name]
@@ -171,7 +172,6 @@ def test_concurrent_bodies(lab: Lab, name: str, shape: str) -> None:
     expect("statuses", statuses, {413 if shape == "over" else client.normal_status()})
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize(
     "size",
     [APPLY.size, 256 << 10],
@@ -203,7 +203,6 @@ def oversized_tasks(number: int, command: str | Json = "true") -> list[Json]:
     return [task(f"t{index}", command, resources=resources(1000)) for index in range(number)]
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("encoding", ["json", "x-protobuf"])
 def test_most_tasks_in_one_call(lab: Lab, encoding: str) -> None:
     framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
@@ -217,7 +216,6 @@ def test_most_tasks_in_one_call(lab: Lab, encoding: str) -> None:
     framework.status("last", "TASK_FINISHED")
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize(("encoding", "operations"), [("json", TASKS_MAX), ("x-protobuf", 1)])
 def test_largest_valid_launches(lab: Lab, encoding: str, operations: int) -> None:
     framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
@@ -230,7 +228,6 @@ def test_largest_valid_launches(lab: Lab, encoding: str, operations: int) -> Non
         wait_until("the subscription to end", lambda: framework.inbox.ended, REPLY_TIMEOUT)
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("encoding", COMMAND_BYTES)
 def test_limits_of_a_launch(lab: Lab, encoding: str) -> None:
     framework, client = Raw(lab, lab.first, lab.team), Client(lab, ENDPOINTS["mesos"])
@@ -246,7 +243,6 @@ def test_limits_of_a_launch(lab: Lab, encoding: str) -> None:
     expect("statuses", client.post_concurrently(*call(fitting, values)), {202})
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("name", EXPANDING)
 def test_request_that_expands(lab: Lab, name: str) -> None:
     client = Client(lab, ENDPOINTS["socket-diff"])
@@ -277,7 +273,6 @@ def test_refusal_comes_before_the_body(lab: Lab, name: str) -> None:
         reply.expect("a request whose body is not sent", status)
 
 
-@pytest.mark.breadth
 def test_route_limits_the_connections_of_one_client(lab: Lab) -> None:
     open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files[1], open_files[1]))
@@ -303,7 +298,6 @@ def test_route_limits_the_connections_of_one_client(lab: Lab) -> None:
     wait_until("the limit to be released", lambda: status(lab.cleanup, GATEWAY) == 200, TIMEOUT)
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("syntax", ["toml", "json", "yaml-flow"])
 def test_file_of_numbers_just_under_the_value_limit(lab: Lab, syntax: str) -> None:
     start, _, end = FILES[syntax]

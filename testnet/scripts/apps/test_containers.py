@@ -10,6 +10,8 @@ import pytest
 from ..common import Agent, Arg, Failure, expect, image_name, run, succeeds, wait_until
 from ..common.docker import Docker
 
+pytestmark = pytest.mark.breadth
+
 Daemon = Agent | Docker
 
 RUN = ["run", "--pull", "never"]
@@ -90,7 +92,6 @@ def test_postgres(daemon: Daemon, work: Path) -> None:
         expect("row in the dump", "1\tkill\n" in dump, True)
 
 
-@pytest.mark.breadth
 def test_redis(daemon: Daemon, work: Path) -> None:
     def client(*command: Arg) -> str:
         return run("redis-cli", "-e", "-h", "127.0.0.1", *command, timeout=30).stdout.strip()
@@ -123,7 +124,6 @@ class Probe {
 """
 
 
-@pytest.mark.breadth
 def test_jvm(daemon: Daemon, work: Path) -> None:
     (work / "Probe.java").write_text(JAVA_PROBE)
     for network in ("bridge", "host", "none"):
@@ -142,7 +142,6 @@ def test_jvm(daemon: Daemon, work: Path) -> None:
         )
 
 
-@pytest.mark.breadth
 def test_sshd(daemon: Daemon, work: Path) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", work / "key")
     config = work / "config"

@@ -19,6 +19,8 @@ from .steps import (
     service,
 )
 
+pytestmark = pytest.mark.breadth
+
 STAGES = """ARG BASE=busybox
 FROM $BASE AS first
 ARG WORD=default
@@ -65,12 +67,10 @@ def check_dockerfile(cluster: Cluster, project: Project, env: dict[str, str]) ->
     expect("--no-cache reuses the step", first_stage("--no-cache")[0] == random, False)
 
 
-@pytest.mark.breadth
 def test_arguments_targets_and_cache(cluster: Cluster) -> None:
     check_dockerfile(cluster, new_project(cluster, "stages"), {})
 
 
-@pytest.mark.breadth
 def test_base_from_the_cluster(cluster: Cluster) -> None:
     """The builder has never seen the base, and its name then moves to another image."""
     n2 = cluster.hosts[1]
@@ -83,7 +83,6 @@ def test_base_from_the_cluster(cluster: Cluster) -> None:
         expect("the base's version", output_of(cluster, "derived"), version)
 
 
-@pytest.mark.breadth
 def test_failed_builds(cluster: Cluster) -> None:
     project = new_project(cluster, "broken")
     build = ["build", "-t", "broken", "."]

@@ -11,6 +11,8 @@ from ..cluster import Cluster
 from ..common import expect, wait_until
 from .steps import TIMEOUT, eventually, job_names, names_of, new_project, service
 
+pytestmark = pytest.mark.breadth
+
 
 def test_ps_logs_exec_and_run(cluster: Cluster) -> None:
     _, n2, n3 = cluster.hosts
@@ -55,7 +57,6 @@ def test_ps_logs_exec_and_run(cluster: Cluster) -> None:
     )
 
 
-@pytest.mark.breadth
 def test_attached_up(cluster: Cluster) -> None:
     project = new_project(cluster, "attached")
     project.define({"a": service("echo from-a"), "b": service("echo from-b", restart="always")})
@@ -75,7 +76,6 @@ def test_attached_up(cluster: Cluster) -> None:
     eventually("tasks after Ctrl-C", project.tasks, {})
 
 
-@pytest.mark.breadth
 def test_exit_code_of_a_service(cluster: Cluster) -> None:
     project = new_project(cluster, "checks")
     test = {"image": "busybox", "command": "sh -c 'exit 5'", "depends_on": ["db"]}
@@ -85,7 +85,6 @@ def test_exit_code_of_a_service(cluster: Cluster) -> None:
     expect("tasks", project.tasks(), {})
 
 
-@pytest.mark.breadth
 def test_profiles_overrides_and_orphans(cluster: Cluster) -> None:
     project = new_project(cluster, "layers")
     main = service(environment={"A": "base", "B": "${B:-unset}"}, env_file="main.env")
@@ -107,7 +106,6 @@ def test_profiles_overrides_and_orphans(cluster: Cluster) -> None:
     expect("jobs without orphans", job_names(cluster), ["layers-debug", "layers-main"])
 
 
-@pytest.mark.breadth
 def test_errors_and_warnings(cluster: Cluster) -> None:
     project = new_project(cluster, "faulty")
     expect("without a file", project.error("compose", "up")["code"], "no_compose_file")
@@ -124,7 +122,6 @@ def test_errors_and_warnings(cluster: Cluster) -> None:
     expect(f"{warnings!r} locates the key", "compose.yaml:4: services.a.mac_address" in warnings, 1)
 
 
-@pytest.mark.breadth
 def test_plain_process(cluster: Cluster) -> None:
     project = new_project(cluster, "plain")
     extension = {"exec": True, "constraint": ["node.hostname==n2"]}

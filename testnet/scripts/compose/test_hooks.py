@@ -6,6 +6,8 @@ from ..cluster import Cluster
 from ..common import expect
 from .steps import Json, eventually, new_project, service
 
+pytestmark = pytest.mark.breadth
+
 
 def hook(script: str, **keys: object) -> Json:
     return {"command": ["sh", "-ec", script.replace("$", "$$")], **keys}
@@ -47,7 +49,6 @@ def test_hooks_run_once_around_each_start_and_stop(cluster: Cluster) -> None:
     expect("after down", log(), [*cycle, *cycle, "stop", "signal"])
 
 
-@pytest.mark.breadth
 def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
     project = new_project(cluster, "mixed")
     project.write({"data/log": ""})
@@ -70,7 +71,6 @@ def test_hooks_run_once_between_the_clients(cluster: Cluster) -> None:
     expect("in the end", log(), cycle * 4)
 
 
-@pytest.mark.breadth
 def test_the_log_driver_none_keeps_no_output(cluster: Cluster) -> None:
     project = new_project(cluster, "unlogged")
     quiet = service("echo hidden-$((6 * 7))", logging={"driver": "none"})

@@ -18,6 +18,8 @@ from .install import crun_files, install_buildx
 from .registry import Registry, running_registry
 from .steps import BUSYBOX, clients, mounted
 
+pytestmark = pytest.mark.breadth
+
 REGISTRY = f"{GATEWAY}:5000"
 DOCKERFILE = f"""FROM {BUSYBOX} AS wanted
 ARG WORD
@@ -70,7 +72,6 @@ def test_pull_and_push(cluster: Cluster) -> None:
     cluster.configure_nodes("--plain-registry=none")
 
 
-@pytest.mark.breadth
 def test_mirror_and_authority_of_the_cluster(cluster: Cluster) -> None:
     """The name upstream.test does not resolve, so only a mirror can serve its images."""
     _, second, third = clients(cluster)
@@ -122,7 +123,6 @@ def test_classic_build(cluster: Cluster) -> None:
     expect("image of the failed build", first.rows("images", "built:2"), [])
 
 
-@pytest.mark.breadth
 def test_build_options(cluster: Cluster) -> None:
     first, second, _ = clients(cluster)
     dockerfile = f"FROM {BUSYBOX}\nCOPY . /in\nRUN grep far /etc/hosts >/in/hosts\n"
@@ -158,7 +158,6 @@ def buildkit_mirror(cluster: Cluster) -> Iterator[None]:
     config.unlink()
 
 
-@pytest.mark.breadth
 @pytest.mark.usefixtures("buildkit_mirror")
 def test_build_with_buildx_installed(cluster: Cluster) -> None:
     home = cluster.scratch / "buildx-home"
@@ -176,7 +175,6 @@ def test_build_with_buildx_installed(cluster: Cluster) -> None:
     expect("output", client.output("run", "--rm", "hinted"), "built")
 
 
-@pytest.mark.breadth
 def test_build_with_crun_installed(cluster: Cluster) -> None:
     """Buildah prefers crun, which refuses a host that has controllers in both cgroup versions."""
     host, client = cluster.first, cluster.docker()

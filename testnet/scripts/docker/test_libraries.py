@@ -4,6 +4,8 @@ import json
 from functools import partial
 from typing import Any
 
+import pytest
+
 from ..cluster import DOCKER_SOCKET, Cluster
 from ..common import Arg, expect, run
 from ..common.images import busybox_layer, write_archive
@@ -11,6 +13,8 @@ from ..common.venv import venv_python
 from ..volumes.steps import eventually
 from .install import PROGRAMS, install_dockerode, install_testcontainers, ryuk_image
 from .steps import BUSYBOX
+
+pytestmark = pytest.mark.breadth
 
 
 def run_program(cluster: Cluster, *argv: Arg, **variables: str) -> Any:

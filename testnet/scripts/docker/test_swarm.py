@@ -11,6 +11,8 @@ from ..volumes.steps import eventually
 from .client import Client
 from .steps import BUSYBOX, clients, daemon, fetch, web_server
 
+pytestmark = pytest.mark.breadth
+
 # The CLI would otherwise ask Docker Hub for the image's digest.
 CREATE = ["service", "create", "--no-resolve-image"]
 
@@ -20,7 +22,6 @@ def task_nodes(client: Client, service: str) -> list[str]:
     return sorted(it["Node"] for it in tasks if it["CurrentState"].startswith("Running"))
 
 
-@pytest.mark.breadth
 def test_nodes(cluster: Cluster) -> None:
     names = [host.name for host in cluster.hosts]
     for host, client in zip(cluster.hosts, clients(cluster), strict=True):
@@ -44,7 +45,6 @@ def test_nodes(cluster: Cluster) -> None:
     eventually("the tasks after the drain", partial(task_nodes, first, "each"), names)
 
 
-@pytest.mark.breadth
 def test_services(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     options = ["--name", "web", "--replicas", "2", "-p", "8082:80", "-e", "WORD=old"]
@@ -73,7 +73,6 @@ def test_services(cluster: Cluster) -> None:
     eventually("the removal", partial(first.rows, "service", "ls"), [])
 
 
-@pytest.mark.breadth
 def test_secrets_and_configs(cluster: Cluster) -> None:
     first, second, third = clients(cluster)
     first.cli("secret", "create", "--label", "a=b", "token", "-", stdin="hunter2 ")
@@ -132,7 +131,6 @@ def test_stacks(cluster: Cluster) -> None:
         eventually(f"no {kind} of the stack", left, [])
 
 
-@pytest.mark.breadth
 def test_jobs(cluster: Cluster) -> None:
     client = clients(cluster)[0]
     mode = ["--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]

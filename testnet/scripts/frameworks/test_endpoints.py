@@ -15,6 +15,8 @@ from .mesos import CPUS, Mesos, Node
 from .messages import FOREVER, amount, capabilities, sandbox, scalar, task, value
 from .wire import TIMEOUT, Json, bearer, request
 
+pytestmark = pytest.mark.breadth
+
 MASTER = [
     *("state", "state.json", "state-summary", "frameworks", "slaves", "tasks", "tasks.json"),
     *("roles", "roles.json", "flags", "quota", "weights"),
@@ -52,7 +54,6 @@ def wait_for_tasks(framework: Raw, node: Node, *states: str) -> None:
     wait_until(f"{node.name} to list {states}", listed, TIMEOUT, 0.05)
 
 
-@pytest.mark.breadth
 def test_master_state(mesos: Mesos) -> None:
     gateway, node, reader = mesos.nodes
     labels = [{"key": "tier", "value": "web"}]
@@ -147,7 +148,6 @@ def test_usage_reservations_and_their_visibility(mesos: Mesos) -> None:
         request(node.mesos, "GET", path).expect(path, 200)
 
 
-@pytest.mark.breadth
 def test_quota_and_maintenance(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     node.cli("quota", "set", "limited", "--cpus", "1.5")
@@ -165,7 +165,6 @@ def test_quota_and_maintenance(mesos: Mesos) -> None:
     assert only(mesos.get(node, "/slaves")["slaves"], deactivated=True)["id"] == node.id
 
 
-@pytest.mark.breadth
 def test_download_from_the_latest_run(mesos: Mesos) -> None:
     reader, node = mesos.nodes[:2]
     framework = Raw(mesos, node)

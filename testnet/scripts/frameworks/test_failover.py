@@ -4,6 +4,8 @@ import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from ..common import expect, wait_until
 from ..common.hosts import partitioned, wait_for_members
 from .framework import Inbox, Pymesos, Raw, remove_after_test, start_program
@@ -11,6 +13,8 @@ from .install import PYTHON
 from .mesos import EXAMPLES, Mesos, Node
 from .messages import capabilities, task, value
 from .wire import TIMEOUT, Json, Subscription
+
+pytestmark = pytest.mark.breadth
 
 RECONCILED = "REASON_RECONCILIATION"
 FAILED_OVER = {"message": "Framework failed over"}

@@ -2,9 +2,13 @@
 
 import json
 
+import pytest
+
 from ..common import expect, wait_until
 from .framework import Inbox, remove_after_test, start_program
 from .mesos import Mesos
+
+pytestmark = pytest.mark.breadth
 
 
 def test_keeps_instances_running(mesos: Mesos) -> None:

@@ -17,6 +17,8 @@ from .mesos import CPUS, MEMORY_MIB, RACKS, ZK_PORT, Mesos
 from .messages import amount, encode, launch, ports, resources, scalar, task, value
 from .wire import JSON_TYPE, SCHEDULER, TIMEOUT, Headers, Json, Subscription, bearer, request
 
+pytestmark = pytest.mark.breadth
+
 INFO = {"user": "root", "name": "protocol"}
 SUBSCRIBE = {"type": "SUBSCRIBE", "subscribe": {"framework_info": INFO}}
 MIB = 1 << 20
@@ -80,7 +82,6 @@ def test_status_codes(mesos: Mesos) -> None:
     expect("disconnected framework", reply.text.strip(), "Framework is not subscribed")
 
 
-@pytest.mark.breadth
 def test_stream_and_offers(mesos: Mesos) -> None:
     """`Subscription` checks the framing of every chunk. One rack's name is not ASCII."""
     peer = mesos.nodes[0]
@@ -116,7 +117,6 @@ def test_stream_and_offers(mesos: Mesos) -> None:
     expect("error instead of a final chunk", framework.inbox.error, None)
 
 
-@pytest.mark.breadth
 def test_lenient_json(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     framework = Raw(mesos, node, role=None, checkpoint="true", capabilities={"type": "FUTURE"})
@@ -149,7 +149,6 @@ def test_lenient_json(mesos: Mesos) -> None:
     expect("output", framework.output("lenient"), "lone\n")
 
 
-@pytest.mark.breadth
 def test_malformed_calls(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     framework = Raw(mesos, node)
@@ -187,7 +186,6 @@ def test_malformed_calls(mesos: Mesos) -> None:
     framework.status("valid", "TASK_FINISHED")
 
 
-@pytest.mark.breadth
 def test_information_endpoints(mesos: Mesos) -> None:
     peer, node = mesos.nodes[0], mesos.nodes[2]
     version = request(node.mesos, "GET", "/version").json()["version"]
@@ -235,7 +233,6 @@ def test_zookeeper_is_read_only(mesos: Mesos) -> None:
             expect(f"reply to {frame!r}", connection.recv(1), b"")
 
 
-@pytest.mark.breadth
 def test_subscriber_that_stops_reading(mesos: Mesos) -> None:
     node = mesos.nodes[1]
     status = node.path(Path(f"/proc/{node.json('status')['pid']}/status"))

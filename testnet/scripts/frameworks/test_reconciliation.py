@@ -8,6 +8,8 @@ from .framework import Raw
 from .mesos import Mesos, Node
 from .messages import task, value
 
+pytestmark = pytest.mark.breadth
+
 RECONCILED = "REASON_RECONCILIATION"
 
 

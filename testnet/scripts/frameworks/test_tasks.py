@@ -23,6 +23,8 @@ from .messages import (
 )
 from .wire import TIMEOUT, Json, Reply, bearer, request
 
+pytestmark = pytest.mark.breadth
+
 PORT = 31234
 FAST_CHECK = {"delay_seconds": 0, "interval_seconds": 0.2, "timeout_seconds": 10}
 
@@ -44,7 +46,6 @@ def test_commands(mesos: Mesos) -> None:
     framework.status("memory", "TASK_FAILED", reason="REASON_CONTAINER_LIMITATION_MEMORY")
 
 
-@pytest.mark.breadth
 def test_invalid_tasks(mesos: Mesos) -> None:
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[1]
     executor = {"executor_id": value("e"), "command": value("true")}
@@ -80,7 +81,6 @@ def test_invalid_tasks(mesos: Mesos) -> None:
     expect("tasks", len(mesos.tasks(f"mesos.framework={framework.id}")), 1)
 
 
-@pytest.mark.breadth
 def test_kill(mesos: Mesos) -> None:
     node = mesos.nodes[2]
     framework = Raw(mesos, mesos.nodes[0], capabilities=capabilities("TASK_KILLING_STATE"))
@@ -110,7 +110,6 @@ def test_kill(mesos: Mesos) -> None:
     framework.status("immediate", "TASK_KILLED")
 
 
-@pytest.mark.breadth
 def test_reconcile(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[0])
     answer = {"reason": "REASON_RECONCILIATION", "source": "SOURCE_MASTER", "uuid": None}
@@ -131,7 +130,6 @@ def test_reconcile(mesos: Mesos) -> None:
     aware.status("n1", "TASK_UNKNOWN", **answer)
 
 
-@pytest.mark.breadth
 def test_launch_group(mesos: Mesos) -> None:
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[1]
 
@@ -164,7 +162,6 @@ def test_launch_group(mesos: Mesos) -> None:
     framework.whole_offer(node)
 
 
-@pytest.mark.breadth
 def test_health_checks(mesos: Mesos) -> None:
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[2]
     patient = {**FAST_CHECK, "grace_period_seconds": 60}
@@ -185,7 +182,6 @@ def test_health_checks(mesos: Mesos) -> None:
     framework.status("command", "TASK_KILLED", healthy=False)
 
 
-@pytest.mark.breadth
 def test_containers(mesos: Mesos) -> None:
     """Only the first node has the image at first."""
     framework, node = Raw(mesos, mesos.nodes[0]), mesos.nodes[2]

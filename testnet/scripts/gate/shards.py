@@ -10,6 +10,7 @@ MOVED = {
     "scripts/compose/test_example.py": 5,
     "scripts/kubernetes/clients/test_helm.py": 5,
     "scripts/operations/test_evidence.py": 5,
+    "scripts/operations/test_manual.py": 4,
 }
 
 

@@ -22,6 +22,8 @@ from . import (
 )
 from .host import CAN_LIMIT
 
+pytestmark = pytest.mark.breadth
+
 SMALL = Setup(hosts=[Hardware(memory_mib=256, cpus=0.25)], prepare=load_busybox)
 WRITE_MIB = "dd if=/dev/zero of=/data/large bs=1M count=1 conv=fsync"
 

@@ -11,6 +11,8 @@ from ..frameworks.wire import Json
 from .kubectl import IDLE, PORT, Kubectl, eventually, manifest, pod
 from .target import Target
 
+pytestmark = pytest.mark.breadth
+
 SERVE = f"mkdir /www; hostname >/www/index.html; httpd -p 8080 -h /www; {IDLE}"
 HTTP = {"name": "http", "containerPort": 8080}
 SERVICE_PORT = {"name": "http", "port": 80, "targetPort": "http"}
@@ -150,7 +152,6 @@ def test_other_namespace(target: Target) -> None:
     other("delete", "pod/client", "--wait=false")
 
 
-@pytest.mark.breadth
 def test_service_members(target: Target) -> None:
     kubectl = target.kubectl
     unready = {"ports": [HTTP], "readinessProbe": {"tcpSocket": {"port": 1}}}

@@ -24,6 +24,8 @@ from .kubectl import (
 )
 from .target import Target
 
+pytestmark = pytest.mark.breadth
+
 MEMORY_LIMIT = "cat /sys/fs/cgroup/memory.max 2>&- || cat /sys/fs/cgroup/memory/*y.limit_in_bytes"
 
 
@@ -34,7 +36,6 @@ def server(request):
     return request.param
 
 
-@pytest.mark.breadth
 def test_objects(target: Target) -> None:
     """Needs no node."""
     kubectl = target.kubectl
@@ -121,7 +122,6 @@ def test_web_example(target: Target) -> None:
     eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
 
 
-@pytest.mark.breadth
 def test_rollout(target: Target) -> None:
     kubectl = target.kubectl
 
@@ -157,7 +157,6 @@ def test_rollout(target: Target) -> None:
     settle(1, "2")
 
 
-@pytest.mark.breadth
 def test_jobs(target: Target) -> None:
     kubectl = target.kubectl
     good = template("good", "echo done", restartPolicy="Never")
@@ -180,7 +179,6 @@ def test_jobs(target: Target) -> None:
     eventually("the pods to be deleted", partial(kubectl.listed, "pods"), [])
 
 
-@pytest.mark.breadth
 def test_environment(target: Target) -> None:
     kubectl = target.kubectl
     kubectl.apply(
@@ -222,7 +220,6 @@ def test_environment(target: Target) -> None:
     expect("output", words, [*variables, "ak", "show", "1000", "/tmp", str(48 << 20)])
 
 
-@pytest.mark.breadth
 def test_init_containers(target: Target) -> None:
     kubectl = target.kubectl
     mount = {"volumeMounts": [{"name": "work", "mountPath": "/work"}]}
@@ -243,7 +240,6 @@ def test_init_containers(target: Target) -> None:
     )
 
 
-@pytest.mark.breadth
 def test_probes(target: Target) -> None:
     kubectl = target.kubectl
     failing = {"exec": {"command": ["false"]}, "periodSeconds": 1, "failureThreshold": 1}
@@ -262,7 +258,6 @@ def test_probes(target: Target) -> None:
     expect("restarts for a readiness probe", restarts("unready"), 0)
 
 
-@pytest.mark.breadth
 def test_logs(target: Target) -> None:
     kubectl = target.kubectl
     talker = pod("talker", "echo one; sleep 3; echo two >&2; sleep 0.2; echo three")
@@ -274,7 +269,6 @@ def test_logs(target: Target) -> None:
     expect("log of the second container", kubectl("logs", "talker", "-c", "other"), "other\n")
 
 
-@pytest.mark.breadth
 def test_graceful_deletion(target: Target) -> None:
     kubectl = target.kubectl
     kubectl.apply(pod("slow", "trap 'sleep 1; echo bye; exit' TERM; echo up; sleep 1d & wait"))

@@ -41,6 +41,8 @@ from .steps import (
 )
 from .toolbox import UDP_PORT
 
+pytestmark = pytest.mark.breadth
+
 FAILOVER_SECONDS = 3
 # A replica without checks is preferred to a newer one once it has run for this long.
 WARM_UP_SECONDS = 2
@@ -64,7 +66,6 @@ def test_tcp_and_udp(cluster: Cluster) -> None:
     expect("replies and nodes over UDP", (len(output), set(output)), (SAMPLES, cluster.names))
 
 
-@pytest.mark.breadth
 def test_readiness(cluster: Cluster) -> None:
     n1, n2, _ = cluster.hosts
     start_service(cluster, "picky", "--global", *UNLESS_BUSY)
@@ -91,7 +92,6 @@ def outside_load(url: str, *flags: str) -> Iterator[None]:
         expect_no_failure(f"requests to {url}", process.communicate(timeout=TIMEOUT)[0])
 
 
-@pytest.mark.breadth
 def test_update_and_drain(cluster: Cluster) -> None:
     """nginx gets SIGTERM, on which it exits without finishing its requests."""
     n1, n2, _ = cluster.hosts
@@ -114,7 +114,6 @@ def test_update_and_drain(cluster: Cluster) -> None:
     expect("address", service_view(cluster, "shop")["address"], address)
 
 
-@pytest.mark.breadth
 def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
     """The replica has no check, and listens only after a second."""
     n1, n2, n3 = cluster.hosts
@@ -137,7 +136,6 @@ def test_drain_of_a_sole_replica(cluster: Cluster) -> None:
         ready_tasks(cluster, "sole")
 
 
-@pytest.mark.breadth
 def test_update_on_one_node(cluster: Cluster) -> None:
     host, url = cluster.first, f"http://{cluster.first.address}:8084/"
     order = ["--update-order", "start-first", "--update-monitor", "2s"]
@@ -150,7 +148,6 @@ def test_update_on_one_node(cluster: Cluster) -> None:
     expect("version", json.loads(run(*CURL, url).stdout)["version"], "2")
 
 
-@pytest.mark.breadth
 def test_udp_flow_moves(cluster: Cluster) -> None:
     """A flow never closes, so it must be moved when its replica leaves the pool."""
     port = f"published=5001,target={UDP_PORT},protocol=udp,mode=ingress"

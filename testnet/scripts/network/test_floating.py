@@ -16,6 +16,8 @@ from .kubeconfig import expect_access, released_certificate, setting, trusting_o
 from .lab import dropping
 from .steps import CURL, WEB_HOST, WEB_PORT, daemon_pid, nodes, sampling
 
+pytestmark = pytest.mark.breadth
+
 # Longer than a standby waits, and than a conflict lasts.
 STEADY_SECONDS = 5
 
@@ -114,7 +116,6 @@ def test_link_loss_and_partitions(cluster, holder):
         wait_until_served_by(connected)
 
 
-@pytest.mark.breadth
 def test_listeners_answer_on_it(cluster, holder):
     holder.cli("up", "--http-listen", "0.0.0.0", "--marathon-listen", "0.0.0.0:8180")
     try:
@@ -136,7 +137,6 @@ def test_drain_hands_over(cluster, holder):
         holder.cli("node", "uncordon", holder.name)
 
 
-@pytest.mark.breadth
 def test_addresses_of_others(cluster, holder):
     n1, n2, n3 = cluster.hosts
     add = ("network", "address", "add")

@@ -42,6 +42,8 @@ from .steps import (
 )
 from .toolbox import LARGE_BYTES, TOOLBOX, UDP_PORT
 
+pytestmark = pytest.mark.breadth
+
 # Flags after the image would go to the container.
 SUBMIT = [*RUN, "--json", "-d", "--replicas", "1"]
 PUBLIC_ADDRESS = "203.0.113.2"
@@ -273,7 +275,6 @@ def test_certificate_by_acme(cluster: Cluster) -> None:
         expect("job", json.loads(wait_until("a certificate", request, TIMEOUT))["job"], "later")
 
 
-@pytest.mark.breadth
 def test_acme_waits_for_a_name_to_be_repaired(cluster: Cluster) -> None:
     n1, n2, _ = cluster.hosts
     name = "repaired.test"
@@ -293,7 +294,6 @@ def test_acme_waits_for_a_name_to_be_repaired(cluster: Cluster) -> None:
             wait_for_no_problem(host, name)
 
 
-@pytest.mark.breadth
 def test_acme_retry_keeps_to_the_limit(cluster: Cluster) -> None:
     """The nodes' own checks pass throughout, so none of them notices the repair."""
     n1, n2, _ = cluster.hosts

@@ -7,6 +7,8 @@ import pytest
 from ..common import wait_until
 from .steps import CHECKED, expect_connected, ready_tasks, start_service
 
+pytestmark = pytest.mark.breadth
+
 # Longer than the interval of the checks, and far longer than the usual failure timeout.
 IDLE_SECONDS = 25
 FAILOVER_SECONDS = 60

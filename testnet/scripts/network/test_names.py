@@ -29,6 +29,8 @@ from .steps import (
 )
 from .toolbox import TOOLBOX, UDP_PORT
 
+pytestmark = pytest.mark.breadth
+
 DOMAIN = "svc.cluster.local"
 FRONT = "events {} http { server { listen 80; location / { proxy_pass http://app:8000; } } }"
 
@@ -58,7 +60,6 @@ def test_three_tiers(cluster: Cluster) -> None:
     expect("exit code of curl for a plain -p on another node", other.returncode, 7)
 
 
-@pytest.mark.breadth
 def test_name_forms(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     client, web = client_on(cluster, n3), tasks_of(cluster, "web")
@@ -91,7 +92,6 @@ def test_name_forms(cluster: Cluster) -> None:
         expect(f"status of {name}", client.dns_status(name), "NXDOMAIN")
 
 
-@pytest.mark.breadth
 def test_forwarding(cluster: Cluster) -> None:
     """The first server refuses, and the second is silent."""
     host, refusing, silent = cluster.first, "192.0.2.252", "192.0.2.251"
@@ -125,7 +125,6 @@ def test_namespaces(cluster: Cluster) -> None:
     buyer.expect_blocked(f"{service_view(cluster, 'web')['address']}:80")
 
 
-@pytest.mark.breadth
 def test_host_tasks(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.hosts
     there = tasks_of(cluster, "web")[n1.name]
@@ -137,7 +136,6 @@ def test_host_tasks(cluster: Cluster) -> None:
         expect(f"node that serves `run {kind[0]}`", json.loads(output)["node"], n1.name)
 
 
-@pytest.mark.breadth
 def test_rootless_agent(cluster: Cluster) -> None:
     home = cluster.scratch / "rootless"
     user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]

@@ -32,6 +32,8 @@ from .steps import (
     wait_until_connected,
 )
 
+pytestmark = pytest.mark.breadth
+
 FIREWALL = """table inet firewall {
     chain input {
         type filter hook input priority 0; policy drop
@@ -138,7 +140,6 @@ def test_daemon_killed(cluster: Cluster) -> None:
     expect("nodes that serve the ingress port", served, cluster.names)
 
 
-@pytest.mark.breadth
 def test_firewalls(cluster: Cluster) -> None:
     """Only the member port is open, and no earlier flow of the tunnel is remembered."""
     with ExitStack() as cleanup:
@@ -158,7 +159,6 @@ def test_firewalls(cluster: Cluster) -> None:
         )
 
 
-@pytest.mark.breadth
 def test_small_path_mtu(cluster: Cluster) -> None:
     """The path drops large datagrams and sends no ICMP error."""
     n1, n2, _ = cluster.hosts
@@ -185,7 +185,6 @@ def test_small_path_mtu(cluster: Cluster) -> None:
         )
 
 
-@pytest.mark.breadth
 def test_subnet_change(cluster: Cluster) -> None:
     """The new range has three blocks, so the nodes usually collide as they choose theirs."""
     old, subnet = cluster.first.json("network", "status")["subnet"], "10.96.0.0/20"

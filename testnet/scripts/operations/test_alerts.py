@@ -36,6 +36,8 @@ from .steps import (
     wait_for_problem,
 )
 
+pytestmark = pytest.mark.breadth
+
 TIMEOUT = 120
 # A problem is sent this many seconds after it is listed, and its end after it is gone.
 FIRING_DELAY = 10
@@ -140,7 +142,6 @@ def test_only_admins_manage_receivers(cluster, server):
 
 # Its alert stays open, and a later test would receive the end.
 @pytest.mark.destroys_cluster
-@pytest.mark.breadth
 @pytest.mark.parametrize("node", ["running", "off"])
 def test_update_and_drain_raise_no_alert(cluster, server, node):
     add(cluster.first, "hook", server.origin + HOOK)
@@ -248,7 +249,6 @@ def test_each_format_gets_one_alert_for_a_flapping_task(cluster, server):
         wait_for_no_problem(other, "refused")
 
 
-@pytest.mark.breadth
 def test_alerts_and_pulls_use_the_clusters_proxy(cluster):
     n1, n2, n3 = cluster.hosts
     with (
@@ -287,7 +287,6 @@ def queue_alert(cluster, job):
     wait_until("a queued alert", lambda: receiver(other, "hook")["queued"], TIMEOUT)
 
 
-@pytest.mark.breadth
 def test_queue_survives_an_outage_and_a_restart(cluster, server):
     with uplink_down():
         add(cluster.first, "hook", server.origin + HOOK)
@@ -326,7 +325,6 @@ def test_another_node_reports_the_senders_death(cluster, server):
         assert sender_and_others(cluster)[0] is successor
 
 
-@pytest.mark.breadth
 def test_returning_problem_stays_open_for_longer(cluster, server):
     add(cluster.first, "hook", server.origin + HOOK)
     _, other, _ = sender_and_others(cluster)
@@ -343,7 +341,6 @@ def test_returning_problem_stays_open_for_longer(cluster, server):
 
 
 @pytest.mark.destroys_cluster
-@pytest.mark.breadth
 def test_sender_without_an_uplink_hands_over(cluster, server):
     add(cluster.first, "hook", server.origin + HOOK)
     sender, other, _ = sender_and_others(cluster)

@@ -22,6 +22,8 @@ from .steps import (
     wait_until_ready,
 )
 
+pytestmark = pytest.mark.breadth
+
 MARATHON_PORT = 8080
 TAKEN_PORT = 8081
 DEFAULT_HTTP_PORT = 7829
@@ -69,7 +71,6 @@ def test_login_of_a_released_client_keeps_working(cluster):
     assert client.json("--context", released, "status")["cluster"] == n1.json("status")["cluster"]
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_contexts_select_a_cluster(cluster):
     n1 = cluster.first
@@ -94,7 +95,6 @@ def test_contexts_select_a_cluster(cluster):
         assert selected() == site_id
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_up_applies_a_listener_to_a_running_agent(cluster):
     n2 = cluster.hosts[1]
@@ -138,7 +138,6 @@ def listener_probe(cluster):
     return lambda port, path: {host.name for host in cluster.hosts if serves(host, port, path)}
 
 
-@pytest.mark.breadth
 def test_listeners_follow_the_cluster_unless_a_node_overrides_them(cluster):
     _, n2, n3 = cluster.hosts
     # This drops the --http-listen that each host of the suite has.
@@ -165,7 +164,6 @@ def test_listeners_follow_the_cluster_unless_a_node_overrides_them(cluster):
         host.cli("up", "--cluster-listeners=true", *host.flags)
 
 
-@pytest.mark.breadth
 def test_cluster_listener_on_a_port_in_use(cluster):
     n1, n2, _ = cluster.hosts
     start_service(cluster, "shop", "-p", f"published={TAKEN_PORT},target=80,mode=ingress")
@@ -201,7 +199,6 @@ def test_drain_waits_for_ready_replacements(cluster):
     assert "web" in output and "database" in output
 
 
-@pytest.mark.breadth
 def test_removing_a_schedule_removes_its_runs(cluster):
     n1, n2, _ = cluster.hosts
     n1.cli(*RUN, "-d", "--name", "tick", "--cron", "* * * * * *", BUSYBOX, "true")
@@ -219,7 +216,6 @@ def test_removing_a_schedule_removes_its_runs(cluster):
         eventually(f"the jobs on {host.name}", lambda host=host: names(host), ["tick-tock"])
 
 
-@pytest.mark.breadth
 def test_usage_is_measured_on_each_reachable_host(cluster):
     n1, n2, n3 = cluster.hosts
     viewer = create_token(n1, "viewer")

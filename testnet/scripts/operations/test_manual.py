@@ -19,6 +19,8 @@ from .manual import Page, Site
 from .receivers import recorder
 from .steps import problems
 
+pytestmark = pytest.mark.breadth
+
 VOLUME = "visits.starling"
 ALERTS = "/alerts"
 TIMEOUT = 90

@@ -35,6 +35,8 @@ from .steps import (
     wait_for_problem,
 )
 
+pytestmark = pytest.mark.breadth
+
 # The promised time from a fault to its problem on every node.
 LISTED_WITHIN = 30
 TIMEOUT = 90
@@ -139,7 +141,6 @@ def job_samples(host, name, job):
     return {labels.get("kind"): value for labels, value in samples if labels["starling_job"] == job}
 
 
-@pytest.mark.breadth
 def test_members_without_a_usable_restic(cluster):
     n1, project = cluster.first, new_project(cluster, "shop")
     project.define({"db": service(volumes=["rows:/data"])}, volumes={"rows": None})
@@ -276,7 +277,6 @@ def test_faults_of_partitions_and_administrators(cluster):
     expect_no_problems(cluster)
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_late_backup(cluster):
     n1, n2, n3 = cluster.hosts
@@ -300,7 +300,6 @@ def test_late_backup(cluster):
     assert wait_until("the backup to be made up", last_complete, TIMEOUT) / 1000 >= overdue
 
 
-@pytest.mark.breadth
 def test_crash_loop_ends_after_a_minute_of_running(cluster):
     n1, n2, _ = cluster.hosts
     fails_five_times = "echo >>/data/starts; test $(wc -l </data/starts) -gt 5"

@@ -33,6 +33,8 @@ from .steps import (
     source_address,
 )
 
+pytestmark = pytest.mark.breadth
+
 LAN_ADDRESS = "192.0.2.53"
 STORED = ["/archive/rows", "/later/rows", "/data/rows"]
 # Prints the container's role, and the client's address according to the proxy.

@@ -17,6 +17,8 @@ from .hosts import changed
 from .preconditions import LEAVE_SIDE_LAN, PRECONDITIONS, Precondition, join_side_lan
 from .steps import SETUP, TIMEOUT, eventually
 
+pytestmark = pytest.mark.breadth
+
 # How long a project must stay down after its volume has failed over and the others have returned.
 DOWN_SECONDS = 5
 

@@ -15,6 +15,8 @@ from .dockerd import containers, docker_compose, dockerd
 from .steps import SETUP, project_volume, wait_for_verdict
 from .wordpress import COMPOSE_FILE, Blog, base_image, blog_images
 
+pytestmark = pytest.mark.breadth
+
 
 def install():
     SETUP.install()
@@ -82,7 +84,6 @@ def test_import_failover_and_restore(restored):
     Blog(ADDRESS).expect_posts(posts)
 
 
-@pytest.mark.breadth
 def test_export_to_docker(restored):
     cluster, posts = restored
     project = home_project(cluster, "blog")

@@ -24,6 +24,8 @@ from ..common.debian import SUITE
 from ..common.hosts import Host
 from .access import https_origin, viewer_token
 
+pytestmark = pytest.mark.breadth
+
 NODES = ["n1", "n2", "n3"]
 ADDRESS = "127.0.0.1:9090"
 TASK_SERIES = [

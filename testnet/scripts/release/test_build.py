@@ -13,6 +13,8 @@ from .sandbox import FOREIGN, NATIVE
 from .signing import throwaway_key
 from .stub import stubs
 
+pytestmark = pytest.mark.breadth
+
 
 def test_signed_manifest_describes_every_file(tmp_path):
     output = tmp_path / "release"
@@ -48,7 +50,6 @@ UNFIT = {
 }
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("fault", UNFIT)
 def test_unfit_binary_is_refused(tmp_path, fault):
     binaries, unfit = stubs("1.0.0"), tmp_path / "unfit"

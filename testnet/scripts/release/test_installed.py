@@ -6,10 +6,12 @@ from ..common import Agent, image_archive, run
 from .build import debug_release
 from .sandbox import LOCAL, PACKAGED, sandbox
 
+pytestmark = pytest.mark.breadth
+
 
 @pytest.mark.parametrize(
     ("options", "program"),
-    [([], PACKAGED), pytest.param(["--prefix", "/usr/local"], LOCAL, marks=pytest.mark.breadth)],
+    [([], PACKAGED), (["--prefix", "/usr/local"], LOCAL)],
     ids=["package", "archive"],
 )
 def test_runs_a_job(starling, options, program):

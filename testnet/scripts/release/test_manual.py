@@ -4,6 +4,8 @@ import os
 import re
 from dataclasses import replace
 
+import pytest
+
 from ..backups.cheap_key import create_repository
 from ..backups.repositories import S3_KEY_ID, S3_SECRET, install_rclone, s3_repository
 from ..common import apt_install, image_archive, run, wait_until
@@ -13,6 +15,8 @@ from ..docker.registry import REGISTRY_PACKAGES, running_registry
 from ..network.floating import ADDRESS
 from ..operations.receivers import recorder
 from .sshd import bare_hosts
+
+pytestmark = pytest.mark.breadth
 
 COMMANDS_MAX = 10
 TIMEOUT = 180

@@ -24,7 +24,7 @@ from .steps import (
     wait_for_memory,
 )
 
-pytestmark = needs_limits
+pytestmark = [needs_limits, pytest.mark.breadth]
 
 LEAK = leak_memory(16, up_to_mib=MEMORY_MIB)
 FAST_LEAK = hold_memory(MEMORY_MIB)
@@ -72,7 +72,6 @@ def test_leak_is_evicted(cluster, host):
     wait_for_problem(observer, "memory_pressure", host.name)
 
 
-@pytest.mark.breadth
 def test_fast_leak_is_killed(host):
     """The kernel may act before the agent does, and must choose the same task."""
     submit(host, "leak", FAST_LEAK, SERVICE, *on(host))
@@ -81,7 +80,6 @@ def test_fast_leak_is_killed(host):
     wait_for_condition(host, host, "memory-pressure")
 
 
-@pytest.mark.breadth
 def test_docker_reports_the_eviction(cluster, host):
     docker = cluster.docker(host)
     with placing_on(cluster, host):
@@ -95,7 +93,6 @@ def test_docker_reports_the_eviction(cluster, host):
     assert docker.inspect("node", host.name)["Status"]["Message"] == "memory-pressure"
 
 
-@pytest.mark.breadth
 def test_kubectl_reports_the_eviction(cluster, host):
     kubectl = cluster.kubectl(host)
     kubectl.apply(pod("leak", LEAK, nodeSelector={HOSTNAME: host.name}))
@@ -105,7 +102,6 @@ def test_kubectl_reports_the_eviction(cluster, host):
     assert (end["reason"], end["exitCode"]) == ("OOMKilled", 137)
 
 
-@pytest.mark.breadth
 def test_process_flood_is_evicted(cluster):
     small, observer = cluster.hosts
     submit(small, "workers", flood_processes(20), SERVICE, *on(small))
@@ -121,7 +117,6 @@ def test_process_flood_is_evicted(cluster):
     small.cli("exec", "workers", "true")
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_reserved_memory_sets_the_limit_of_all_tasks(cluster):
     host = cluster.first

@@ -27,6 +27,8 @@ from .steps import (
     wait_until_running,
 )
 
+pytestmark = pytest.mark.breadth
+
 PORT = 8080
 SERVE = "echo served >/tmp/index.html; exec httpd -f -h /tmp"
 
@@ -103,7 +105,6 @@ def expect_last_choice(cluster, unfit, client):
     wait_until_running(cluster, "pinned", unfit)
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_node_that_no_peer_hears_returns_the_address(cluster, holder, other):
     """Its probes get no answer, so it takes the address until it has lost its peers."""
@@ -125,7 +126,6 @@ def test_address_leaves_a_holder_that_is_cut_off(cluster, holder, other):
         stays("the holders", lambda: holders(cluster.hosts), [successor], 3)
 
 
-@pytest.mark.breadth
 def test_full_disk_refuses_tasks_and_holds_updates(cluster, holder, other):
     submit(other, "db", idle(1001), SERVICE, *on(holder), "--volume=data:/data")
     original = wait_until("the service", lambda: sleepers(cluster, 1001))
@@ -146,14 +146,12 @@ def test_full_disk_refuses_tasks_and_holds_updates(cluster, holder, other):
     )
 
 
-@pytest.mark.breadth
 def test_closed_port(cluster, holder, other):
     with faults.taken_port(cluster, holder):
         wait_for_condition(other, holder, "port-closed")
         expect_address_to_leave(cluster, holder)
 
 
-@pytest.mark.breadth
 def test_broken_tunnel(cluster, holder, other):
     start_web(other)
     with faults.blocked_tunnel(holder):
@@ -178,7 +176,6 @@ def expect_evacuated(cluster, holder, other):
     assert set(other.running_on("db")) <= {holder.name}
 
 
-@pytest.mark.breadth
 def test_hung_disk(cluster, holder, other):
     start_stateless_and_stateful(cluster, holder)
     with copies_hung(cluster, holder):
@@ -188,7 +185,6 @@ def test_hung_disk(cluster, holder, other):
     eventually("hosts that run the service", lambda: len(sleepers(cluster, 1001)), 1)
 
 
-@pytest.mark.breadth
 def test_read_only_disk(cluster, holder, other):
     start_stateless_and_stateful(cluster, holder)
     assert holder.mounted_disk()
@@ -201,7 +197,6 @@ def test_read_only_disk(cluster, holder, other):
     holder.power_off()
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 def test_alerts_and_backups_avoid_a_wrong_clock(cluster):
     # Among fit nodes, the lowest id has both roles.

@@ -27,6 +27,8 @@ from .steps import (
     wait_until_running,
 )
 
+pytestmark = pytest.mark.breadth
+
 DEFAULTS = {
     "lost_after_s": 5,
     "isolation_delay_s": 60,
@@ -88,7 +90,6 @@ def test_switch_restart_starts_and_stops_nothing(cluster):
     assert len(n3.items("ps", "-a")) == len(before)
 
 
-@pytest.mark.breadth
 def test_settings(cluster):
     n1, n2, n3 = cluster.hosts
     assert n1.json("cluster", "settings") == DEFAULTS
@@ -112,7 +113,6 @@ def test_settings(cluster):
         wait_until_lost(n2, n3)
 
 
-@pytest.mark.breadth
 def test_originals_of_jobs_outlive_a_partition(cluster):
     n1, _, n3 = cluster.hosts
     cluster.configure(flap_delay_s=0)
@@ -156,7 +156,6 @@ def test_originals_of_jobs_outlive_a_partition(cluster):
     stays("the originals", processes, before)
 
 
-@pytest.mark.breadth
 def test_isolated_node_starts_no_cron_run(cluster):
     n1, n2, n3 = cluster.hosts
     cluster.configure(flap_delay_s=0)
@@ -173,7 +172,6 @@ def test_isolated_node_starts_no_cron_run(cluster):
         assert runs(n3) <= isolated
 
 
-@pytest.mark.breadth
 def test_node_that_boots_alone_takes_over_after_the_delay(cluster):
     n1, n2, _ = cluster.hosts
     cluster.configure(isolation_delay_s=SHORT_DELAY)
@@ -189,7 +187,6 @@ def test_node_that_boots_alone_takes_over_after_the_delay(cluster):
     assert time.monotonic() - booted >= SHORT_DELAY
 
 
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 @pytest.mark.parametrize("cluster_setup", [replace(SETUP, hosts=(Host, Host))], ids=["pair"])
 def test_only_the_node_with_a_carrier_takes_over(cluster):
@@ -203,7 +200,6 @@ def test_only_the_node_with_a_carrier_takes_over(cluster):
 
 
 @needs_limits
-@pytest.mark.breadth
 @pytest.mark.destroys_cluster
 @pytest.mark.parametrize("cluster_setup", [replace(SETUP, hosts=(SmallHost, Host))], ids=["small"])
 def test_replacement_waits_for_the_memory_that_its_original_used(cluster):

@@ -12,6 +12,8 @@ from ..cluster import Setup, load_busybox
 from ..common import apt_install, run, wait_until
 from ..common.hosts import Host
 
+pytestmark = pytest.mark.breadth
+
 SETUP = Setup(hosts=[Host], install=lambda: apt_install("strace"), prepare=load_busybox)
 CRON_RUNS = 6
 # It needs five. On a busy machine its start and its later events get flushes of their own.
@@ -64,7 +66,6 @@ def traced(cluster, calls):
     lines.extend(line for line in output.read_text().splitlines() if " = " in line)
 
 
-@pytest.mark.breadth
 def test_flushes_of_a_cron_run(cluster):
     host, runs = cluster.first, cluster.scratch / "runs"
     runs.touch()
@@ -78,7 +79,6 @@ def test_flushes_of_a_cron_run(cluster):
     assert CRON_RUNS <= len(flushes) <= (CRON_RUNS + 1) * FLUSHES_PER_RUN, flushes
 
 
-@pytest.mark.breadth
 def test_unchanged_interfaces_are_not_listed(cluster):
     host = cluster.first
     host.cli("run", "-d", "--name=web", "--stop-signal=KILL", "busybox", "sleep", "999")
@@ -99,7 +99,6 @@ def test_unchanged_interfaces_are_not_listed(cluster):
     assert any(audit == {"RTM_GETADDR"} for audit in audits)
 
 
-@pytest.mark.breadth
 def test_the_log_is_rotated(cluster):
     host = cluster.first
     log = host.path(host.data / "agent.log")

@@ -21,6 +21,8 @@ from .steps import (
 )
 from .views import Checker, Expected, expect_deployment, pod_release
 
+pytestmark = pytest.mark.breadth
+
 
 class Table(Checker):
     """Runs each step on all rows at once. Owners use the first host, and editors the second."""
@@ -76,7 +78,6 @@ class Table(Checker):
         )
 
 
-@pytest.mark.breadth
 def test_update_and_scale_survive_the_owners_next_write(cluster):
     with Table(cluster) as rows:
         rows.create()
@@ -96,7 +97,6 @@ def test_update_and_scale_survive_the_owners_next_write(cluster):
         rows.remove()
 
 
-@pytest.mark.breadth
 def test_rollback_stop_and_removal(cluster):
     def update(row):
         row.release = rows.owner(row).update(V2)
@@ -134,7 +134,6 @@ def test_changes_on_both_sides_of_a_partition(cluster):
         rows.rewrite(2)
 
 
-@pytest.mark.breadth
 def test_each_pod_of_a_held_rollout_shows_its_own_release(cluster):
     kubectl = cluster.kubectl()
     web = deployment("web", replicas=2)
@@ -158,7 +157,6 @@ def test_each_pod_of_a_held_rollout_shows_its_own_release(cluster):
     expect_deployment(cluster, "resume", "web", [V2] * 2)
 
 
-@pytest.mark.breadth
 def test_docker_stops_and_removes_the_only_replica_of_any_workload(cluster):
     docker = cluster.docker(cluster.hosts[1])
 

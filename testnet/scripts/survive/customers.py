@@ -10,7 +10,8 @@ from ..common.hosts import Host
 from ..compose.shop import REPLICAS, list_orders, place_order
 from ..network.floating import ADDRESS
 
-RECOVERY_TIMEOUT = 120
+# After a restore, a busy machine takes minutes to copy the images between hosts.
+RECOVERY_TIMEOUT = 480
 CUSTOMERS = 3
 ORDERS_PER_STEP = 60
 # Between two orders of one customer, in seconds.

@@ -17,6 +17,8 @@ from . import steps
 from .repository import git_server
 from .steps import PORT, TIMEOUT, TRIAL, get, ordering, revisions, state, wait_for_revision
 
+pytestmark = pytest.mark.breadth
+
 REGISTRY = f"{GATEWAY}:5000"
 SETTINGS = """
 import os
@@ -168,7 +170,6 @@ def test_django_gets_a_good_commit_a_destructive_one_and_its_fix(cluster):
     assert (len(revisions(host, project)), get(addresses[2], "/orders").split()[0]) == (5, "fix")
 
 
-@pytest.mark.breadth
 @pytest.mark.fresh_cluster
 def test_each_new_image_is_tried_once(cluster):
     host, project = cluster.first, home_project(cluster, "tags")

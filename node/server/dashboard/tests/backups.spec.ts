@@ -18,7 +18,6 @@ test("an admin runs, verifies and restores a backup, and a viewer sees its statu
   page,
   cluster: { n1, directory },
 }) => {
-  test.slow();
   const { dialog } = dashboard;
   const status = page.getByTestId("backup-status");
   const volume = (name: string) => dashboard.rows("Volumes").filter({ hasText: name });

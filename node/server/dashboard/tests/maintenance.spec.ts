@@ -13,7 +13,6 @@ const file = (release: string) => `services:
 `;
 
 test("a project follows a repository, and says so before an edit", async ({ hosts, page }) => {
-  test.slow();
   const { url, key, knownHosts } = hosts.site.git;
   await hosts.push({ "compose.yaml": file("one") });
   const browser = await hosts.open(page, "n1", "/deploy");
@@ -51,7 +50,6 @@ test("an admin sets a tie-breaker, reads what a loss would do, and reboots a hos
   hosts,
   page,
 }) => {
-  test.slow();
   const { url, key, knownHosts } = hosts.site.store;
   const pinned = [
     "--replicas=1",

@@ -40,7 +40,6 @@ test("a site survives a power cut during a deployment, a bad update and a delete
   page,
   context,
 }) => {
-  test.setTimeout(900_000);
   let browser = await hosts.open(page, "n1", "/deploy");
   const edit = async (variables: string) => {
     await browser.openTab("Edit");

@@ -9,10 +9,11 @@ from ..messages import FOREVER
 from ..wire import TIMEOUT, Json, bearer, request
 from .client import FAST_CHECK, HTTP_CHECK, SERVER, Marathon, pages, task_ids
 
+pytestmark = pytest.mark.breadth
+
 NOWHERE = [["rack", "CLUSTER", "nowhere"]]
 
 
-@pytest.mark.breadth
 def test_server_information(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[2])
     client = marathon.client
@@ -82,7 +83,6 @@ def test_docker(mesos: Mesos) -> None:
         expect("page", pages(app), [name])
 
 
-@pytest.mark.breadth
 def test_scale_kill_and_restart(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     client = marathon.client
@@ -111,7 +111,6 @@ def test_scale_kill_and_restart(mesos: Mesos) -> None:
     marathon.deployed("/scaled", 1)
 
 
-@pytest.mark.breadth
 def test_update_versions_and_rollback(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[1])
     client = marathon.client
@@ -137,7 +136,6 @@ def test_update_versions_and_rollback(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.get_version("/web", "2001-01-01T00:00:00.000Z"))
 
 
-@pytest.mark.breadth
 def test_deployments_and_queue(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     client = marathon.client
@@ -161,7 +159,6 @@ def test_deployments_and_queue(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.delete_deployment(bad))
 
 
-@pytest.mark.breadth
 def test_constraints(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     first, second, third = (node.address for node in mesos.nodes)
@@ -184,7 +181,6 @@ def test_constraints(mesos: Mesos) -> None:
     expect("tasks in the smaller rack", placed.count(second), 2)
 
 
-@pytest.mark.breadth
 def test_constraints_with_regular_expressions(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     first, second, third = (node.address for node in mesos.nodes)
@@ -202,7 +198,6 @@ def test_constraints_with_regular_expressions(mesos: Mesos) -> None:
         expect(f"excluded hosts that run {app_id}", placed - hosts, set())
 
 
-@pytest.mark.breadth
 def test_health_checks(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     broken = mesos.scratch / "broken"
@@ -224,7 +219,6 @@ def test_health_checks(mesos: Mesos) -> None:
     wait_until("a replacement", lambda: task_ids(marathon.deployed("/command", 1)) != healthy)
 
 
-@pytest.mark.breadth
 def test_groups_with_dependencies(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[1])
     client = marathon.client
@@ -263,7 +257,6 @@ def test_groups_with_dependencies(mesos: Mesos) -> None:
     marathon.expect_error(404, lambda: client.get_group("/store"))
 
 
-@pytest.mark.breadth
 def test_events(mesos: Mesos) -> None:
     listener, marathon = Marathon(mesos, mesos.nodes[2]), Marathon(mesos, mesos.nodes[0])
     stream = listener.client.event_stream()
@@ -288,7 +281,6 @@ def test_events(mesos: Mesos) -> None:
     wait_until("the listener to drop the app", lambda: not listener.app_ids(), TIMEOUT)
 
 
-@pytest.mark.breadth
 def test_invalid_definitions(mesos: Mesos) -> None:
     node = mesos.nodes[0]
     marathon = Marathon(mesos, node)
@@ -323,7 +315,6 @@ def test_invalid_definitions(mesos: Mesos) -> None:
     expect("apps", marathon.app_ids(), [])
 
 
-@pytest.mark.breadth
 def test_deploy_the_example(mesos: Mesos) -> None:
     marathon = Marathon(mesos, mesos.nodes[0])
     mesos.cli("deploy", EXAMPLES / "marathon-app.json")

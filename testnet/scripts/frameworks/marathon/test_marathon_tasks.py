@@ -10,6 +10,8 @@ from ...common.recipes import BUSYBOX_CONFIG
 from ..mesos import IMAGE
 from .client import BRIDGE, CONTAINER, page, pages, serving, wait_for
 
+pytestmark = pytest.mark.breadth
+
 MIB = 1 << 20
 LABEL_CHARS_MAX = 512
 # Prints the memory limit, the CPU quota and the CPU period under cgroup v2 or v1.
@@ -31,7 +33,6 @@ def load_image(mesos, name, layer, **config):
     return {"docker": {"image": image_name(name)}}
 
 
-@pytest.mark.breadth
 @process_and_container
 def test_variables(marathon, container):
     created = marathon.create(
@@ -92,7 +93,6 @@ def test_secrets(mesos, marathon):
     assert password not in marathon.send("GET", "/v2/apps?embed=apps.tasks").text
 
 
-@pytest.mark.breadth
 def test_tty(marathon):
     command = "test -t 1; status=$?; " + serving("echo $status")
     marathon.post("/pipe", cmd=command, container=CONTAINER, tty=False)
@@ -113,7 +113,6 @@ def test_linux_info(marathon):
     assert seccomp_mode != "0"
 
 
-@pytest.mark.breadth
 def test_resource_limits(marathon):
     fields = {"cmd": serving(LIMITS), "container": CONTAINER}
     marathon.post("/limited", resourceLimits={"cpus": 1.5, "mem": 96}, **fields)
@@ -125,7 +124,6 @@ def test_resource_limits(marathon):
     assert quota in ("max", "-1")
 
 
-@pytest.mark.breadth
 def test_fetch_keeps_the_command_of_the_image(mesos, marathon, directory, directory_url):
     (directory / "script").write_text("#!/bin/sh\necho fetched\n")
     script = serving('echo "$0"; pwd; id -u; "$MESOS_SANDBOX/script"')
@@ -139,7 +137,6 @@ def test_fetch_keeps_the_command_of_the_image(mesos, marathon, directory, direct
         assert output.split() == [name, "/home/app", "1000", "fetched"]
 
 
-@pytest.mark.breadth
 def test_fetch_needs_no_tools_in_the_image(mesos, marathon, directory, directory_url):
     (directory / "text").write_text("unpacked")
     with tarfile.open(directory / "site.tgz", "w:gz") as archive:
@@ -158,7 +155,6 @@ def test_fetch_needs_no_tools_in_the_image(mesos, marathon, directory, directory
     assert pages(marathon.deployed("/bare", 1)) == ["unpacked"]
 
 
-@pytest.mark.breadth
 @process_and_container
 def test_failed_fetch_is_reported_and_retried(marathon, directory, directory_url, container):
     fetch = [{"uri": f"{directory_url}/late"}]

@@ -10,6 +10,8 @@ from ..framework import Pymesos, Raw
 from ..messages import encode, value
 from ..test_pymesos import EXECUTOR, executor_task, send
 
+pytestmark = pytest.mark.breadth
+
 
 def test_backlog_of_updates_survives_a_failover(mesos):
     node = mesos.nodes[1]
@@ -26,7 +28,6 @@ def test_backlog_of_updates_survives_a_failover(mesos):
     assert [int(b64decode(number)) for number in numbers] == list(range(100))
 
 
-@pytest.mark.breadth
 def test_executor_id_with_another_command(mesos):
     framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[1]
     framework.launch(node, executor_task(mesos, "old"))
@@ -37,7 +38,6 @@ def test_executor_id_with_another_command(mesos):
     framework.status("new", "TASK_ERROR", reason="REASON_TASK_INVALID")
 
 
-@pytest.mark.breadth
 def test_tasks_endpoint_has_the_final_update(mesos):
     framework, node = Pymesos(mesos, mesos.nodes[0].mesos), mesos.nodes[1]
     framework.launch(node, executor_task(mesos, "t"))

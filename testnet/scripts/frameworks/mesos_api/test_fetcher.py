@@ -15,6 +15,8 @@ from ..messages import docker, environment, mesos_container, resources, task, va
 from ..wire import TIMEOUT, Json
 from .servers import Site, create_certificate
 
+pytestmark = pytest.mark.breadth
+
 PORT = 31300
 TRUST_STORE = "/etc/ssl/certs/ca-certificates.crt"
 
@@ -35,7 +37,6 @@ def expect_launch_failure(framework: Framework, task_id: str) -> None:
     assert "TASK_RUNNING" not in framework.states(task_id)
 
 
-@pytest.mark.breadth
 def test_sources_and_options(mesos: Mesos, site: Site) -> None:
     (site.root / "script").write_text("#!/bin/sh\necho executable\n")
     sources = {
@@ -63,7 +64,6 @@ def test_sources_and_options(mesos: Mesos, site: Site) -> None:
         assert framework.states(name) == ["TASK_STARTING", "TASK_RUNNING", "TASK_FINISHED"]
 
 
-@pytest.mark.breadth
 def test_archives(mesos: Mesos, site: Site) -> None:
     compressions = {"tar": "", "tgz": "gz", "tbz2": "bz2", "txz": "xz"}
     compressions |= {f"tar.{method}": method for method in ("gz", "bz2", "xz")}
@@ -87,7 +87,6 @@ def test_archives(mesos: Mesos, site: Site) -> None:
     assert framework.result("kept") == framework.result("executable") == "a.tgz\n"
 
 
-@pytest.mark.breadth
 def test_https_needs_a_trusted_certificate(mesos: Mesos, site: Site) -> None:
     trusting, other = mesos.nodes[:2]
     certificate, key = create_certificate(site.root)
@@ -106,7 +105,6 @@ def test_https_needs_a_trusted_certificate(mesos: Mesos, site: Site) -> None:
     expect_launch_failure(framework, "untrusted")
 
 
-@pytest.mark.breadth
 def test_image_without_tools_runs_its_own_command(mesos: Mesos, site: Site) -> None:
     node = mesos.nodes[0]
     layer = busybox_layer("mv bin/busybox cat; rm -r bin")
@@ -118,7 +116,6 @@ def test_image_without_tools_runs_its_own_command(mesos: Mesos, site: Site) -> N
     assert framework.result("t") == "text\n"
 
 
-@pytest.mark.breadth
 def test_working_directory(mesos: Mesos, site: Site) -> None:
     node, uris, workdir = mesos.nodes[0], [f"{site.url}/text"], image_name("workdir")
     config = {**BUSYBOX_CONFIG, "WorkingDir": "/home"}
@@ -140,7 +137,6 @@ def test_working_directory(mesos: Mesos, site: Site) -> None:
         framework.status(name, "TASK_FINISHED")
 
 
-@pytest.mark.breadth
 def test_custom_executor_is_fetched(mesos: Mesos, site: Site) -> None:
     (site.root / "present").symlink_to(go_client(mesos))
     framework = MesosGo(mesos, mesos.nodes[0])
@@ -156,7 +152,6 @@ def test_custom_executor_is_fetched(mesos: Mesos, site: Site) -> None:
     expect_launch_failure(framework, "missing")
 
 
-@pytest.mark.breadth
 def test_failures_precede_the_start(mesos: Mesos, site: Site) -> None:
     (site.root / "corrupt.tgz").write_text("not an archive")
     uris = {name: f"{site.url}/{name}" for name in ("missing", "loop", "truncated", "corrupt.tgz")}
@@ -173,7 +168,6 @@ def test_failures_precede_the_start(mesos: Mesos, site: Site) -> None:
         expect_launch_failure(framework, name)
 
 
-@pytest.mark.breadth
 def test_kill_ends_a_stalled_fetch(mesos: Mesos, site: Site) -> None:
     framework = Raw(mesos, mesos.nodes[0])
     framework.launch(mesos.nodes[1], fetching("t", "true", f"{site.url}/stall"))

@@ -13,6 +13,8 @@ from ..messages import amount, encode, environment, on_agent, ports, resources, 
 from ..test_pymesos import EXECUTOR, EXECUTOR_DATA, executor_task
 from ..wire import TIMEOUT, Json
 
+pytestmark = pytest.mark.breadth
+
 ALL_BYTES = bytes(range(256))
 BATCH_TASKS = 6
 

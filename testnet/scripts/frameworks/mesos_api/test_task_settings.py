@@ -12,6 +12,8 @@ from ..test_tasks import FAST_CHECK
 from ..wire import TIMEOUT, Json, bearer, request
 from .servers import create_certificate
 
+pytestmark = pytest.mark.breadth
+
 PORT = 31310
 # Bits of CapEff in /proc/PID/status.
 CAP_CHOWN, CAP_KILL = 1 << 0, 1 << 5
@@ -60,7 +62,6 @@ def address_in(status: Json) -> str:
     return status["container_status"]["network_infos"][0]["ip_addresses"][0]["ip_address"]
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("network", ["HOST", "BRIDGE", "USER"])
 def test_status_has_the_address_of_the_container(mesos: Mesos, network: str) -> None:
     framework, node = MesosGo(mesos, mesos.nodes[1]), mesos.nodes[0]
@@ -112,7 +113,6 @@ def test_linux_settings(mesos: Mesos) -> None:
         assert framework.result(name).strip() == output, name
 
 
-@pytest.mark.breadth
 def test_https_health_check(mesos: Mesos) -> None:
     """As in Mesos, the check does not verify the certificate."""
     certificate, key = create_certificate(mesos.scratch)
@@ -157,7 +157,6 @@ def test_variable_references_a_secret(mesos: Mesos) -> None:
     assert "TASK_RUNNING" not in outsider.states("t")
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize("scheduler", [Raw, MesosGo])
 def test_refused_task_fields(mesos: Mesos, scheduler) -> None:
     volume = {"mode": "RW", "container_path": "/data", "host_path": "data"}
@@ -172,7 +171,6 @@ def test_refused_task_fields(mesos: Mesos, scheduler) -> None:
         assert info["name"] in framework.status(info["name"], "TASK_ERROR")["message"]
 
 
-@pytest.mark.breadth
 def test_refused_calls(mesos: Mesos) -> None:
     framework = Raw(mesos, mesos.nodes[0], role="refused")
     info = {**framework.info, "id": value(framework.id)}

@@ -18,6 +18,8 @@ from ...frameworks.wire import request
 from ...network.lab import background
 from ..kubectl import IDLE, eventually, manifest, mounts, pod, template, workload
 
+pytestmark = pytest.mark.breadth
+
 MIB = 1 << 20
 REGISTRY = f"{GATEWAY}:5000"
 USER, PASSWORD = "ada", "registry-word"
@@ -102,7 +104,6 @@ def test_image_pull_secrets(target, private_image):
     assert PASSWORD not in str(target.hosts[0].json("inspect", f"{kubectl.namespace}/private"))
 
 
-@pytest.mark.breadth
 def test_later_pull_with_a_service_account(target, private_image):
     """The only node that has the image is lost before the first pod starts."""
     kubectl, lost = target.kubectl, target.hosts[2]

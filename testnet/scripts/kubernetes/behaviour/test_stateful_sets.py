@@ -17,6 +17,8 @@ from ..kubectl import (
     workload,
 )
 
+pytestmark = pytest.mark.breadth
+
 # Records when it starts and ends its shutdown. All hosts have the same uptime.
 SERVER = """
 now() { cut -d' ' -f1 /proc/uptime; }
@@ -107,7 +109,6 @@ def test_ordered_pods(target):
     assert kubectl.uids("pvc") == claims
 
 
-@pytest.mark.breadth
 def test_parallel_pods(target):
     """Members of a database cluster find each other before they are ready."""
     kubectl = target.kubectl
@@ -132,7 +133,6 @@ def test_parallel_pods(target):
     assert (resolved("db-1.peers"), resolved("ready")) == (addresses[1:], [])
 
 
-@pytest.mark.breadth
 def test_pods_reuse_pinned_images(target):
     kubectl, host, tag = target.kubectl, target.hosts[0], "short-lived:1"
     host.cli("image", "tag", IMAGE, tag)

@@ -24,10 +24,11 @@ from ..kubectl import (
 )
 from .helm import CHARTS, DEFAULT_IMAGE, Helm
 
+pytestmark = pytest.mark.breadth
+
 CHART_OBJECTS = "app.kubernetes.io/instance=demo"
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize(("node_count", "major"), [(1, 3), (3, 4)])
 def test_default_chart(target, load_image, major):
     """Each command goes to the next node."""
@@ -63,7 +64,6 @@ def test_default_chart(target, load_image, major):
     assert kubectl.names("secrets") == []
 
 
-@pytest.mark.breadth
 @pytest.mark.parametrize(("major", "driver"), [(3, "configmap"), (4, "secret")])
 def test_hooks(target, major, driver):
     kubectl, chart = target.kubectl, CHARTS / "hooks"

@@ -26,6 +26,8 @@ from ..kubectl import (
     workload,
 )
 
+pytestmark = pytest.mark.breadth
+
 GREETING = "listening-now"
 
 
@@ -56,7 +58,6 @@ def forwarded(target, resource, port):
         yield partial(request, wait_for_text(log.read_text, r"127\.0\.0\.1:\d+"), "GET")
 
 
-@pytest.mark.breadth
 def test_streams(target, web):
     kubectl, log = target.kubectl, target.scratch / "attach.log"
     ports = [{"port": 80, "targetPort": 8080}]
@@ -79,7 +80,6 @@ def test_streams(target, web):
         assert list(map(int, get("/large").text.split())) == list(range(1, 200001))
 
 
-@pytest.mark.breadth
 def test_usage_and_events(target, web):
     kubectl = target.client("admin")
     kubectl.apply(pod("huge", IDLE, {"resources": {"requests": {"cpu": "100"}}}))
