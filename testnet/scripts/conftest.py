@@ -16,7 +16,15 @@ from .gate.clients import ClientStarts
 from .gate.shards import SHARDS, shard_of
 
 # They have the longest files. If one started last, the other workers would be idle for minutes.
-FIRST_SUITES = {"projects", "release", "replication", "stateful", "survive", "updates"}
+FIRST_SUITES = {
+    "operations",
+    "projects",
+    "release",
+    "replication",
+    "stateful",
+    "survive",
+    "updates",
+}
 
 CLUSTER = pytest.StashKey[Cluster]()
 PASSED = pytest.StashKey[bool]()

@@ -179,6 +179,15 @@ def test_node_removal_asks_and_the_data_can_be_exported_after_rejoining(cluster)
     box = ["--name=box", "--restart=always", "--stop-timeout=0", "-p", "8033:80", BUSYBOX]
     cluster.docker(n2).cli("run", "-d", *box, "sleep", "1d")
     cluster.docker(n2).cli("stop", "box")
+    # `node rm` refuses while n1 believes that the container runs.
+    wait_until(
+        "n1 to see the stop",
+        lambda: (
+            cluster.docker().column("State", "ps", "-af", "name=box") == ["exited"]
+            and not n1.read("nodes/n2")["tasks"]
+        ),
+        TIMEOUT,
+    )
     question, code = answer_removal(n1, "")
     assert ("shop/ledger" in question, code != 0) == (True, True)
     assert len(n1.items("node", "ls")) == 3
