@@ -8,7 +8,7 @@ use std::path::Path;
 
 use gossip_core::container::{
     ContainerSpec, DEFAULT_NETWORK, DeviceSpec, ImageSpec, MountSpec, NetworkSpec, Networking,
-    Pull, RootSpec, Route, Trust, architecture_of, check_dns_name, check_network,
+    PARTS_MAX, Pull, RootSpec, Route, Trust, architecture_of, check_dns_name, check_network,
 };
 use gossip_core::resources::parse_bytes;
 
@@ -196,9 +196,15 @@ impl ContainerOptions {
         ImageSpec { pull, platform: self.platform.clone(), ..ImageSpec::named(name) }
     }
 
-    /// Refuses ports beside a network through which none is led: Docker lets them go with a
-    /// warning, and somebody waits at a port that is not there.
+    /// Refuses ports that cannot be published. Docker only warns if the network has no ports, and
+    /// its user then waits at a port that is not there.
     pub fn check_ports(&self) -> Result<(), Complaint> {
+        let chooses_too_many = |ports: &Ports| matches!(ports, Ports::Node(port) if port.host == 0 && usize::from(port.count) > PARTS_MAX);
+        if self.publish.iter().any(chooses_too_many) {
+            return Err(Complaint::new("bad_spec", "invalid job")
+                .because(format!("--publish: the node chooses at most {PARTS_MAX} ports"))
+                .hint("give the node's ports too, as in -p 8000-8999:8000-8999"));
+        }
         let publishes = self.publish_all || !self.publish.is_empty();
         let why = match self.network_mode() {
             Some(mode) if mode != NetworkSpec::Bridge && self.network.len() > 1 => {
